@@ -36,6 +36,7 @@ from pz_agents.commands.shared import (
     say,
 )
 from pz_agents.commands.waiting import show_wait
+from pz_agents.cpu.heap import reserve_frames
 from pz_agents.evaluation.cli import evaluate
 from pz_agents.pretraining.cli import pretrain, teach_prior
 
@@ -98,6 +99,7 @@ class _PrintableFormatter(logging.Formatter):
         return printable(f"{record.levelname.lower()}: {super().format(record)}")
 
 
+@reserve_frames
 def main() -> None:
     """Run the command line; the entry point of the ``pz-agents`` script."""
     handler = logging.StreamHandler()

@@ -22,7 +22,7 @@ import typer
 from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.waiting import show_wait
-from pz_agents.cpu.heap import collect_garbage_rarely
+from pz_agents.cpu.heap import collect_garbage_rarely, reserve_frames
 from pz_bench._legacy.cli import add_old_commands, add_old_status_keys
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
@@ -618,6 +618,7 @@ def init_agent(
 add_old_commands(app)
 
 
+@reserve_frames
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line; returns the exit code."""
     words = list(map(follow_run_name, sys.argv[1:] if arguments is None else arguments))

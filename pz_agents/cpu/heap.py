@@ -6,9 +6,12 @@ import ctypes
 import gc
 import platform
 import resource
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
+from typing import TypeVar
+
+_Function = TypeVar("_Function", bound=Callable[..., object])
 
 _KEPT_BYTES = 2**30
 """Freed memory that the process keeps for its next tensors."""
@@ -18,6 +21,9 @@ _HEAP_BYTES = 2**25
 
 _YOUNG_OBJECTS = 100_000
 """New objects between two garbage collections; Python's default is 700 or 2000."""
+
+_FRAME_SLOTS = 2**15
+"""Just over 256 kB. A block's size is a power of two, so as much again stays free."""
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
 
@@ -50,3 +56,13 @@ def collect_garbage_rarely() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*thresholds)
+
+
+def reserve_frames(function: _Function) -> _Function:
+    """Give a function so large a frame that the calls below it fit into the same block of memory.
+
+    CPython maps frames in blocks of 16 kB, and unmaps a block when its first frame returns. A loop
+    at such a border pays two system calls and a page fault for each call that it makes.
+    """
+    function.__code__ = function.__code__.replace(co_stacksize=_FRAME_SLOTS)
+    return function
