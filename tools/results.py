@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import functools
 import json
+import math
 import os
 import re
 import typing
@@ -140,7 +141,7 @@ def write_mean(
         if score and score.value is not None:
             share = score.success_rate if is_won else score.value
             mean = score.score if column.max_points else 100 * share
-            return f"{mean:z.0f}".replace("-", "\N{MINUS SIGN}")
+            return str(math.floor(round(mean, 6) + 0.5)).replace("-", "\N{MINUS SIGN}")
     return ABSENT
 
 

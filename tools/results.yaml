@@ -40,12 +40,12 @@ summaries:
         {table}
 
         Means of three seeds, with controls in italics: percent of held-out tasks won, ScienceWorld's score (random play: {random @ ScienceWorld}), and points of 350 in the Zork trained on.
-        The language models have about a million weights and, except in Zork, first imitated a teacher. Here MCTS adds nothing, and no method clearly beats a hand rule.
+        UniZero starts from scratch; the language models (1 M weights) imitated a teacher, except in Zork. Here MCTS adds nothing, and no method clearly beats the last row.
         [Budgets differ](leaderboards/grid.md): in Countdown and Math, PriorZero samples nine replies, and RL gets 24 times the episodes.
       zh: |
         {table}
 
-        三个随机种子的均值，斜体为对照：留出任务的胜率、ScienceWorld 的得分（随机策略为 {random @ ScienceWorld}），以及训练所用 Zork 中的分数（满分 350）。语言模型约有一百万个参数；除 Zork 外，均先模仿过教师。在此表中 MCTS 没有贡献，也没有方法明显优于手写规则。[各行预算不同](leaderboards/grid.md)：在 Countdown 和 Math 中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。
+        三个随机种子的均值，斜体为对照：留出任务的胜率、ScienceWorld 的得分（随机策略为 {random @ ScienceWorld}），以及训练所用 Zork 中的分数（满分 350）。UniZero 从零开始；语言模型约有一百万个参数，除 Zork 外，均先模仿过教师。在此表中 MCTS 没有贡献，也没有方法明显优于最后一行。[各行预算不同](leaderboards/grid.md)：在 Countdown 和 Math 中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。
   - suite: from-rewards
     columns:
       ALFWorld unseen: ALFWorld unseen
@@ -64,11 +64,11 @@ summaries:
         {table}
 
         [`--matrix from-rewards`](leaderboards/from-rewards.md) has the same units, more turns, and all 30 ScienceWorld tasks. These rows choose among listed commands.
-        The warm start was designed on ALFWorld and WebShop. Only Sokoban is searched, in pz's world model of text, which was tuned there; the paper's latent model wins {latent model @ Sokoban 6×6} %.
+        The warm start was designed on ALFWorld and WebShop. Only Sokoban is searched (best-first), in pz's world model of text, tuned there; the paper's latent model wins {latent model @ Sokoban 6×6} %.
       zh: |
         {table}
 
-        [`--matrix from-rewards`](leaderboards/from-rewards.md) 的单位同上，回合更多，并含 ScienceWorld 的全部 30 个任务。这些行只在列出的命令中选择。热启动是在 ALFWorld 和 WebShop 上设计的。只有 Sokoban 使用搜索，所用的是 pz 的文本世界模型，它曾在该游戏上调参；论文的隐空间模型胜率为 {latent model @ Sokoban 6×6} %。
+        [`--matrix from-rewards`](leaderboards/from-rewards.md) 的单位同上，回合更多，并含 ScienceWorld 的全部 30 个任务。这些行只在列出的命令中选择。热启动是在 ALFWorld 和 WebShop 上设计的。只有 Sokoban 使用搜索（最佳优先），所用的是 pz 的文本世界模型，它曾在该游戏上调参；论文的隐空间模型胜率为 {latent model @ Sokoban 6×6} %。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
@@ -102,7 +102,7 @@ questions:
   - suite: grid
     question: Which method learns what?
     game: Six environments
-    answer: PriorZero learns five games with new tasks, and RL four, but neither clearly beats a hand rule. Directed exploration learns Zork I.
+    answer: PriorZero learns five games with new tasks, and RL four, but neither clearly beats a hand rule, where there is one. Directed exploration learns Zork I.
   - suite: grid
     question: Does PriorZero improve on its language model?
     game: ALFWorld

@@ -27,8 +27,8 @@ tables:
     note: >-
       zeroshot is mini, a language model of 1 M parameters that has imitated an expert in other
       households. Both methods start from it. PriorZero has the preset recommended: it searches with
-      the model as its prior, and teaches it. The table grid has ALFWorld's own games, and more
-      controls.
+      the model as its prior, and teaches it. With so few tasks, a gap of 20 points is within noise.
+      The table grid has ALFWorld's own games, and more controls.
   - title: PriorZero in Zork I
     columns: ["Zork1*"]
     note: >-

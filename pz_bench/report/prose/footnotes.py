@@ -297,11 +297,10 @@ def _mixed_code(board: Leaderboard, *, advises: bool) -> Iterator[str]:
     names = listed([board.short_names[name] for name, _ in board.mixed_code], "environments")
     releases = sorted({release for _, own in board.mixed_code for release in own})
     versions = f" (release{'s' * (len(releases) > 1)} {', '.join(releases)})" if releases else ""
+    advice = " To measure a row again, add --fresh ALGORITHM to pz-bench run." if advises else ""
     yield (
         f"The rows of {names} were measured with different code of pz{versions}. A difference "
-        "between two such rows may come from the code."
-        + " To measure a row again, add --fresh ALGORITHM to pz-bench run."
-        * advises
+        f"between two such rows may come from the code.{advice}"
     )
 
 
