@@ -365,11 +365,11 @@ def _cut_problem(content: bytes) -> tuple[bytes, bytes]:
     """Return a game file with its problem emptied, and the problem as a JSON string.
 
     The problem is most of the file, and is decoded only when its game is opened. One with a
-    quotation mark stays in the file, and the returned string is empty.
+    quotation mark or a raw line break stays in the file, and the returned string is empty.
     """
     head, key, tail = content.partition(_PROBLEM_KEY)
     problem, quote, rest = tail.partition(b'"')
-    if problem.endswith(b"\\"):
+    if problem.endswith(b"\\") or b"\n" in problem:
         return content, b'""'
     return head + key + quote + rest, b'"%b"' % problem
 
