@@ -215,7 +215,7 @@ def test_the_quickstart_needs_no_data_and_its_rows_are_the_methods_that_they_nam
 def test_make_bench_runs_the_rows_of_its_answer():
     makefile = (Path(__file__).parents[2] / "Makefile").read_text("utf-8")
     selected = re.search(r"\s-a (\S+)", makefile)[1].split(",")
-    quoted = re.findall(r"\{(\S+) @", load_matrix("quickstart").answer)
+    quoted = re.findall(r"\{(?:\? )?(\S+) @", load_matrix("quickstart").answer)
     assert quoted
     assert set(quoted) <= set(selected)
 

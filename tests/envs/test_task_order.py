@@ -124,5 +124,7 @@ def test_a_set_without_end_has_no_number_of_tasks():
 def test_stream_is_keyed_philox():
     for turn in range(3):
         plain = np.random.Generator(np.random.Philox(key=derive_seed("play", turn)))
-        assert quick_generator("play", turn).random(9).tolist() == plain.random(9).tolist()
+        draws = plain.random(9).tolist()
+        assert generator("play", turn).random(9).tolist() == draws
+        assert quick_generator("play", turn).random(9).tolist() == draws
         assert generator("play", turn).bit_generator.seed_seq is None  # part of objects' hashes
