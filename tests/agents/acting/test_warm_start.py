@@ -17,6 +17,7 @@ from pz_agents.acting.warm_start.policy import WEIGHTS_FILE, WarmPolicy
 from pz_agents.acting.warm_start.validation import is_clear_lead
 from pz_agents.algorithms import find_trainer
 from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.training.configure.loading import change_settings
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
@@ -234,6 +235,16 @@ def test_stored_run_keeps_its_world_model(tmp_path, monkeypatch):
     assert (train(recommended(**given | {"steps": 2}), tmp_path) / "language").is_dir()
     with pytest.raises(ConfigError, match="`world_model` was 'latent'"):
         train(recommended(**given, world_model="text"), tmp_path)
+
+
+@pytest.mark.slow
+def test_text_run_resumes_with_a_device(tmp_path, caplog):
+    given = SHORT | {"steps": 1, "episodes_per_step": 2}
+    train(recommended(**given), tmp_path)
+    assert change_settings(recommended(**given), {"device": "cpu"}).world_model == "text"
+    train(recommended(**given | {"steps": 2}, device="cpu"), tmp_path)
+    assert len(read_metrics(tmp_path / "metrics.jsonl")) == 2
+    assert "`device` is ignored" in caplog.text
 
 
 def test_start_from_takes_the_heads(games, tmp_path):
