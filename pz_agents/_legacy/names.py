@@ -68,8 +68,11 @@ _RENAMED = {
 STORED_MODULES = {f"pz_agents.{new}": f"pz_agents.{old}" for old, new in _RENAMED.items()}
 """The names that these modules keep in settings, so that runs resume and cells are found."""
 
+CURRENT_MODULES = {old: new for new, old in STORED_MODULES.items()}
+"""The reverse. pz itself writes those names, so an agent is loaded by one without a warning."""
+
 MODULES = {
-    **{old: new for new, old in STORED_MODULES.items()},
+    **CURRENT_MODULES,
     "pz_agents.latent": "pz_agents.unizero",
     "pz_agents.hybrid": "pz_agents.priorzero",
     "pz_agents.prompting.fewshot": "pz_agents.prompting.agents",

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from pz_agents._legacy.names import CURRENT_MODULES
 from pz_agents._legacy.run_names import follow_run_name
 from pz_agents._user_code import describe_error, is_pz_object
 from pz_agents.errors import AgentError, WrongAgentError
@@ -322,8 +323,9 @@ def _load_named(spec: str) -> Any:
 
 
 def _load(spec: str) -> Any:
+    module, colon, name = spec.partition(":")
     try:
-        return catalog.load_object(spec)
+        return catalog.load_object(CURRENT_MODULES.get(module, module) + colon + name)
     except ConfigError as error:
         raise WrongAgentError(str(error)) from error
     except PzError as error:

@@ -20,6 +20,8 @@ from pz_agents.baselines.explore.knowledge import Knowledge, Rule, State
 from pz_agents.baselines.explore.line import Line
 from pz_agents.errors import AgentError
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
+from pz_agents.sdk.loading import load_object
+from pz_agents.sdk.object_names import name_of
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError
@@ -492,3 +494,9 @@ def test_quick_lists_have_the_way_through_zork_and_change_nothing():
         if worlds[-1] not in worlds[:-1]:
             missed.append(command)
     assert not missed
+
+
+@pytest.mark.filterwarnings("error::DeprecationWarning")
+def test_stored_name_loads_without_warning():
+    assert name_of(ExploreAgent) == "pz_agents.explore.agent:ExploreAgent"
+    assert load_object(name_of(ExploreAgent)) is ExploreAgent
