@@ -412,6 +412,11 @@ class TextEnv(gymnasium.Env[str, str]):
             return None
         return self._outcome.observation
 
+    def close(self) -> None:
+        """Close the environment."""
+        source_of(self).extra = None  # it may refer to the environment, and would keep it alive
+        super().close()
+
     # Search and retry.
 
     def snapshot(self) -> bytes:

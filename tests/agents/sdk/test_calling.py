@@ -1,6 +1,8 @@
 """A loaded agent is a function of an observation and its info."""
 
 import copy
+import gc
+import weakref
 
 import gymnasium
 import pytest
@@ -93,6 +95,15 @@ def test_abandoned_games_are_forgotten():
         env = make_env(LINE)
         agent(*env.reset(seed=0))
     assert agent.ended == ["0", "1"]
+
+
+def test_closed_game_is_freed():
+    env = make_env(LINE).unwrapped
+    env.reset(seed=0)[1]["extra"]["render"] = env.render
+    env.close()
+    env = weakref.ref(env)
+    gc.collect()
+    assert env() is None
 
 
 def test_copied_info_warns_once(caplog):
