@@ -77,7 +77,7 @@ from pz_bench.report.content.simulations import find_simulation_curves
 from pz_bench.report.content.standings import add_standings
 from pz_bench.scores import Score, rounded
 from pz_bench.scores.comparisons import is_same_code
-from pz_bench.scores.instances import find_env_row
+from pz_bench.scores.instances import RowCells, find_env_row
 from pz_bench.scores.returns import ReturnRange, scale_returns
 from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
@@ -161,7 +161,10 @@ def build(
     ]
     environments = [column for column in every if column.name in columns]
     by_label = dict(label_rows(cells))
-    lines = {label: group_cells(line, column_of) for label, line in by_label.items()}
+    lines: dict[str, Line] = {
+        label: {name: RowCells(seeds) for name, seeds in group_cells(line, column_of).items()}
+        for label, line in by_label.items()
+    }
     named_controls = {label for name in controls for label in find_rows(by_label, name)}
     played = {
         tasks: {

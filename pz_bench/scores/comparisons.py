@@ -9,21 +9,17 @@ from typing import Literal, NamedTuple, TypeVar
 import numpy as np
 
 from pz_bench import stats
-from pz_bench.cell import canonical
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.scores.instances import (
     ANCHORS,
     FEWEST_SEEDS,
     FILE_KEY,
     Metric,
-    clusters_of,
+    RowCells,
     count_needed_seeds,
-    find_instances,
-    group_by_key,
     is_trained_on_one_game,
     matrix,
     means_by_instance,
-    played_tasks,
     rounded,
     rounded_or_none,
 )
@@ -197,23 +193,28 @@ def pair_up(
     left: Sequence[CellResult], right: Sequence[CellResult], metric: Metric
 ) -> Paired | None:
     """Return the values of two rows on the instances that they share; None without any."""
-    played = group_by_key(map(played_tasks, (*left, *right)))
-    differing = {key for key, values in played.items() if len(set(values)) > 1}
-    if any(key.startswith(FILE_KEY) for key in differing):
-        return None
-    instances = find_instances((*left, *right))
-    rows = [means_by_instance(side, metric, instances, differing) for side in (left, right)]
+    left, right = RowCells.of(left), RowCells.of(right)
+    if left.played == right.played and left.task_ids == right.task_ids and not left.conflicts:
+        both, rows = left, [left.means(metric), right.means(metric)]
+    else:
+        both = RowCells([*left, *right])
+        if any(key.startswith(FILE_KEY) for key in both.conflicts):
+            return None
+        rows = [
+            means_by_instance(side, metric, both.instances, both.conflicts)
+            for side in (left, right)
+        ]
     if not all(rows):
         return None
-    shared = sorted(set.intersection(*(set(values) for side in rows for values in side)))
+    shared = sorted(set(rows[0][0]).intersection(*rows[0], *rows[1]))
     if not shared:
         return None
     if is_trained_on_one_game((*left, *right), metric):
         clusters = None
         sides = [_game_values(side, metric) for side in (left, right)]
     else:
-        clusters = clusters_of((*left, *right), shared)
-        sides = [np.array([[values[key] for key in shared] for values in side]) for side in rows]
+        clusters = [both.origins[instance] for instance in shared]
+        sides = [np.array([[*map(seed.get, shared)] for seed in side]) for side in rows]
         if len(shared) > 1:  # two seeds cannot show how seeds vary, so their models count as given
             sides = [s if len(s) >= FEWEST_SEEDS else s.mean(axis=0, keepdims=True) for s in sides]
     values = stats.Pair(
@@ -253,11 +254,9 @@ def _game_values(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
     return values[~np.isnan(values)][:, None]
 
 
-def _runs(cells: Sequence[CellResult], count: int) -> list[str] | None:
-    """Return a name for each seed's run, the same wherever it played; None unless ``count``."""
-    specs = sorted((cell.spec.source for cell in cells if cell.episodes), key=lambda s: s.seed)
-    names = [canonical([spec.env, spec.env_kwargs, spec.seed]) for spec in specs]
-    return names if len(set(names)) == count else None
+def _runs(cells: RowCells, count: int) -> list[str] | None:
+    """Return the names of a row's runs; None unless there are ``count`` different ones."""
+    return cells.runs if len(set(cells.runs)) == count else None
 
 
 def compare_pairs(pairs: Sequence[Paired], weights: Sequence[float]) -> Comparison:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
@@ -11,7 +12,7 @@ from pz_bench.cell import canonical
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.scores.instances import (
     FILE_KEY,
-    group_by_key,
+    RowCells,
     played_tasks,
 )
 from pz_bench.store import CellResult, EpisodeRecord
@@ -26,8 +27,8 @@ def played_by_most(cells: Sequence[CellResult]) -> dict[str, str]:
     Where as many played one as another, cells with data files of their own decide.
     """
     ordered = sorted(cells, key=lambda cell: (not cell.data, cell.id))
-    played = group_by_key(map(played_tasks, ordered))
-    return {key: Counter(values).most_common(1)[0][0] for key, values in played.items()}
+    counts = Counter(itertools.chain.from_iterable(played_tasks(cell).items() for cell in ordered))
+    return dict(item for item, _ in reversed(counts.most_common()))
 
 
 def list_reasons(
@@ -111,11 +112,12 @@ def _cause(cell: CellResult) -> str:
 
 def _other_data(cells: Sequence[CellResult], played: Mapping[str, str]) -> str | None:
     """Return why the cells may not stand in one column: their data differ among them or from it."""
-    values = group_by_key(map(played_tasks, cells))
-    files = sorted(key.removeprefix(FILE_KEY) for key in values if key.startswith(FILE_KEY))
+    cells = RowCells.of(cells)
+    keys = (key for key, _ in cells.played)
+    files = sorted({key.removeprefix(FILE_KEY) for key in keys if key.startswith(FILE_KEY)})
     named = f" ({', '.join(files)})" if files else ""
-    if any(len(set(texts)) > 1 for texts in values.values()):
+    if cells.conflicts:
         return f"the seeds played different tasks: their data differ{named}"
-    if any(played.get(key, texts[0]) != texts[0] for key, texts in values.items()):
+    if any(played.get(key, text) != text for key, text in cells.played):
         return f"played other tasks than the other rows: the data differ{named}"
     return None

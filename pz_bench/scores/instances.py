@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import Literal
 
 import numpy as np
 
 from pz_agents.rollout.failures import select_scored
 from pz_bench import stats
+from pz_bench.cell import canonical
 from pz_bench.cell.data import normalize_data
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_envs import catalog
@@ -25,6 +28,72 @@ FEWEST_SEEDS = 3
 """Training seeds that a statement about an algorithm needs."""
 
 Metric = Literal["success", "score_norm"]
+
+
+class RowCells(list[CellResult]):
+    """One row's cells in one column, by seed. The list must not be changed.
+
+    A table compares the row with every other one. What that needs of its episodes is found once.
+    """
+
+    def __init__(self, cells: Iterable[CellResult] = ()) -> None:
+        super().__init__(sorted(cells, key=lambda cell: cell.spec.seed))
+        self._means: dict[Metric, list[Mapping[int, float]]] = {}
+
+    @classmethod
+    def of(cls, cells: Sequence[CellResult]) -> RowCells:
+        """Return ``cells`` as this class; itself if it is one."""
+        return cells if isinstance(cells, cls) else cls(cells)
+
+    @cached_property
+    def played(self) -> frozenset[tuple[str, str]]:
+        """The items of all its cells' ``played_tasks``."""
+        return frozenset().union(*(played_tasks(cell).items() for cell in self))
+
+    @cached_property
+    def conflicts(self) -> set[str]:
+        """The keys of ``played`` in which its cells differ."""
+        counts = Counter(key for key, _ in self.played)
+        return {key for key, count in counts.items() if count > 1}
+
+    @cached_property
+    def task_ids(self) -> dict[int, str]:
+        """Env seed -> its task's id, where it has one."""
+        return {e.env_seed: e.task_id for cell in self for e in cell.episodes if e.task_id}
+
+    @cached_property
+    def instances(self) -> dict[int, int]:
+        """Env seed -> the first env seed with the same task, which stands for the instance.
+
+        Where all played one task, as a game is, there is nothing to join: the seeds are its luck.
+        """
+        tasks = self.task_ids
+        first: dict[str, int] = {}
+        for seed in sorted(tasks):
+            first.setdefault(tasks[seed], seed)
+        return {seed: first[task] for seed, task in tasks.items()} if len(first) > 1 else {}
+
+    @cached_property
+    def origins(self) -> dict[int, str]:
+        """Env seed -> its task's origin. In a single game, or without an id, each has its own."""
+        env = self[0].spec.env
+        seeds = {episode.env_seed for cell in self for episode in cell.episodes}
+        return {
+            seed: f"{env} {origin_of(self.task_ids[seed]) if seed in self.instances else seed}"
+            for seed in seeds
+        }
+
+    @cached_property
+    def runs(self) -> list[str]:
+        """A name for the run behind each seed that has played, the same wherever it played."""
+        specs = sorted((cell.spec.source for cell in self if cell.episodes), key=lambda s: s.seed)
+        return [canonical([spec.env, spec.env_kwargs, spec.seed]) for spec in specs]
+
+    def means(self, metric: Metric) -> list[Mapping[int, float]]:
+        """Return ``means_by_instance`` of its own instances."""
+        if metric not in self._means:
+            self._means[metric] = means_by_instance(self, metric, self.instances)
+        return self._means[metric]
 
 
 def find_env_row(cells: Sequence[CellResult]) -> EnvRow:
@@ -44,7 +113,7 @@ def matrix(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
     A task that a seed played several times is one instance, with the mean of its episodes. NaN
     where none was played; cells without any episode are left out.
     """
-    return stats.stack(means_by_instance(cells, metric, find_instances(cells)))
+    return stats.stack(RowCells.of(cells).means(metric))
 
 
 def count_needed_seeds(cells: Sequence[CellResult]) -> int:
@@ -64,19 +133,12 @@ def origin_of(task_id: str) -> str:
     return task_id.rpartition("/")[0] if is_trial else first_equal_task(task_id)
 
 
-def clusters_of(cells: Sequence[CellResult], instances: Iterable[int] | None = None) -> list[str]:
-    """Return the origin of each instance, by default of the columns of ``matrix``.
-
-    In a single game, and for a task without an id, each environment seed is its own origin.
-    """
-    first = find_instances(cells)
-    episodes = [episode for cell in cells for episode in scored_episodes(cell)]
-    # An instance has the seed of its task's first episode, even if that one is not scored.
-    tasks = {e.env_seed: e.task_id for cell in cells for e in cell.episodes if e.task_id}
-    if instances is None:
-        instances = sorted({first.get(episode.env_seed, episode.env_seed) for episode in episodes})
-    env = cells[0].spec.env
-    return [f"{env} {origin_of(tasks[key]) if key in first else key}" for key in instances]
+def clusters_of(cells: Sequence[CellResult]) -> list[str]:
+    """Return the origin of each column of ``matrix``."""
+    cells = RowCells.of(cells)
+    seeds = {episode.env_seed for cell in cells for episode in scored_episodes(cell)}
+    instances = sorted({cells.instances.get(seed, seed) for seed in seeds})
+    return [cells.origins[instance] for instance in instances]
 
 
 def is_trained_on_one_game(cells: Sequence[CellResult], metric: Metric) -> bool:
@@ -84,9 +146,11 @@ def is_trained_on_one_game(cells: Sequence[CellResult], metric: Metric) -> bool:
 
     Its episodes then mostly repeat each other, and only the training seeds are independent.
     """
-    tasks = {episode.task_id for cell in cells for episode in cell.episodes if episode.task_id}
-    is_game = len(tasks) == 1 and metric == "score_norm"
-    return is_game and any(cell.spec.is_trained for cell in cells)
+    if metric != "score_norm" or not any(cell.spec.is_trained for cell in cells):
+        return False
+    tasks = (episode.task_id for cell in cells for episode in cell.episodes if episode.task_id)
+    first = next(tasks, None)
+    return first is not None and all(task == first for task in tasks)
 
 
 def independent_values(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
@@ -107,26 +171,13 @@ def rounded_or_none(value: float | None) -> float | None:
     return None if value is None else rounded(value)
 
 
-def find_instances(cells: Sequence[CellResult]) -> Mapping[int, int]:
-    """Return env seed -> the first env seed with the same task, which stands for the instance.
-
-    Where all played one task, as a game is, there is nothing to join: the seeds are its luck.
-    """
-    episodes = (episode for cell in cells for episode in cell.episodes)
-    tasks = {episode.env_seed: episode.task_id for episode in episodes if episode.task_id}
-    first: dict[str, int] = {}
-    for seed in sorted(tasks):
-        first.setdefault(tasks[seed], seed)
-    return {seed: first[task] for seed, task in tasks.items()} if len(first) > 1 else {}
-
-
 def values_by_instance(
-    cell: CellResult, metric: Metric, instances: Mapping[int, int], without: Container[str] = ()
+    cell: CellResult, metric: Metric, instances: Mapping[int, int], without: Collection[str] = ()
 ) -> dict[int, list[float]]:
     """Return instance -> the value of each time that the cell played it, ``without`` env seeds."""
     values: dict[int, list[float]] = {}
     for episode in scored_episodes(cell):
-        if str(episode.env_seed) not in without:
+        if not (without and str(episode.env_seed) in without):
             value = float(getattr(episode, metric)) if episode.status == "ok" else 0.0
             instance = instances.get(episode.env_seed, episode.env_seed)
             values.setdefault(instance, []).append(value)
@@ -134,14 +185,10 @@ def values_by_instance(
 
 
 def means_by_instance(
-    cells: Sequence[CellResult],
-    metric: Metric,
-    instances: Mapping[int, int],
-    without: Container[str] = (),
+    cells: RowCells, metric: Metric, instances: Mapping[int, int], without: Collection[str] = ()
 ) -> list[Mapping[int, float]]:
     """Return instance -> mean value of each seed that played any, ``without`` some env seeds."""
-    ordered = sorted(cells, key=lambda cell: cell.spec.seed)
-    played = (values_by_instance(cell, metric, instances, without) for cell in ordered)
+    played = (values_by_instance(cell, metric, instances, without) for cell in cells)
     return [
         {instance: sum(values) / len(values) for instance, values in seed.items()}
         for seed in played
@@ -161,12 +208,3 @@ def _is_named_by_seed(episode: EpisodeRecord) -> bool:
     """Return whether a task has the name that releases up to 0.4.0 gave a Gymnasium game's."""
     name = episode.task_id
     return name.isdigit() and name == str(derive_seed("gymnasium", episode.env_seed))
-
-
-def group_by_key(mappings: Iterable[Mapping[str, str]]) -> dict[str, list[str]]:
-    """Return every key with its values in all mappings."""
-    values: dict[str, list[str]] = {}
-    for mapping in mappings:
-        for key, value in mapping.items():
-            values.setdefault(key, []).append(value)
-    return values

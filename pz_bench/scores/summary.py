@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Literal
 
 import numpy as np
@@ -20,9 +21,9 @@ from pz_bench.scores.decoding import Choice, how_played, list_changed_fields
 from pz_bench.scores.eligibility import count_failures, first_reason, is_open, list_reasons
 from pz_bench.scores.instances import (
     Metric,
+    RowCells,
     clusters_of,
     count_needed_seeds,
-    find_instances,
     is_trained_on_one_game,
     matrix,
     rounded,
@@ -169,7 +170,7 @@ def score(
         returns: the column's range, if ``scale_returns`` has scaled the cells.
     """
     row = replace(row, metric="score_norm") if returns else row
-    cells = sorted(cells, key=lambda cell: cell.spec.seed)
+    cells = RowCells.of(cells)
     episodes = [episode for cell in cells for episode in cell.episodes]
     not_run = not episodes and all(cell.status == "not_run" for cell in cells)
     if not_run:
@@ -193,7 +194,7 @@ def score(
         return replace(result, failures=len(episodes))
     scored = [episode for cell in cells for episode in scored_episodes(cell)]
     values = matrix(cells, row.metric)
-    tasks = len({first_equal_task(episode.task_id) for episode in episodes if episode.task_id})
+    tasks = len(set(map(first_equal_task, {episode.task_id for episode in episodes} - {""})))
     is_game = tasks == 1 and row.metric == "score_norm"
     can_repeat = is_game or cells[0].spec.algorithm == "expert"
     good = (episode for episode in episodes if episode.status == "ok")
@@ -308,12 +309,11 @@ def portable(text: str) -> str:
     return re.sub(r"(?<![\w.:/~…])/(?:[^\s/'\"`:;,]+/)+", "…/", text)
 
 
-def _samples(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
+def _samples(cells: RowCells, metric: Metric) -> stats.Floats:
     """Return [n, I]: each whole time that a seed went through the tasks is a sample of them."""
-    instances = find_instances(cells)
     rows: list[Mapping[int, float]] = []
     for cell in cells:
-        played = values_by_instance(cell, metric, instances)
+        played = values_by_instance(cell, metric, cells.instances)
         for time in range(min(map(len, played.values()), default=0)):
             rows.append({instance: values[time] for instance, values in played.items()})
     return stats.stack(rows)
@@ -362,12 +362,12 @@ def _interval_over_seeds(means: stats.Floats) -> tuple[stats.Interval | None, _M
 
 
 def _mean(episodes: Sequence[EpisodeRecord], of: Callable[[EpisodeRecord], float]) -> float:
-    return rounded(sum(of(episode) for episode in episodes) / len(episodes))
+    return rounded(sum(map(of, episodes)) / len(episodes))
 
 
 def _share(episodes: Sequence[EpisodeRecord], part: str, whole: str) -> float | None:
-    total = sum(getattr(episode, whole) for episode in episodes)
-    parts = sum(getattr(episode, part) for episode in episodes)
+    total = sum(map(attrgetter(whole), episodes))
+    parts = sum(map(attrgetter(part), episodes))
     return rounded(parts / total) if total else None
 
 

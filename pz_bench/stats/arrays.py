@@ -41,9 +41,9 @@ def sum_clusters(values: Floats, clusters: Clusters) -> Floats:
 
     A single cluster cannot show how clusters vary, so its instances stay apart.
     """
-    names = {name: index for index, name in enumerate(dict.fromkeys(clusters or ()))}
-    if clusters is None or len(names) in (1, len(clusters)):
+    if clusters is None or len(set(clusters)) in (1, len(clusters)):
         return values
+    names = {name: index for index, name in enumerate(dict.fromkeys(clusters))}
     sums = np.zeros((len(names), *values.shape[:-1]))
     np.add.at(sums, [names[name] for name in clusters], np.moveaxis(values, -1, 0))
     return np.moveaxis(sums, 0, -1)

@@ -28,6 +28,9 @@ from pz_envs.seeding import generator
 
 Counts = NDArray[np.float32]
 
+_BLOCK_SIZE = 2**15
+"""Counts that are worked on at once, so that they stay in the CPU's cache."""
+
 
 class Interval(NamedTuple):
     """The two ends of a confidence interval."""
@@ -177,7 +180,8 @@ def combined_interval(parts: Sequence[tuple[float, float, Interval]]) -> Interva
 
 def _weighted(values: Floats, seeds: Counts, instances: Counts) -> Floats:
     """Return [B] sums of values [S, I] weighted by draws of seeds [B, S] and instances [B, I]."""
-    total: Floats = np.einsum("bi,bi->b", seeds @ values, instances)
+    by_seed = np.concatenate([block @ values.T for block in _split_blocks(instances)])
+    total: Floats = np.einsum("bs,bs->b", by_seed, seeds)
     return total
 
 
@@ -190,6 +194,13 @@ def _draws(seeds: int, instances: int, stream: str, resamples: int) -> tuple[Cou
 
 
 def _counts(random: np.random.Generator, size: int, resamples: int) -> Counts:
-    drawn = random.integers(0, size, (resamples, size)) + np.arange(resamples)[:, None] * size
-    counted = np.bincount(drawn.ravel(), minlength=resamples * size)
-    return counted.reshape(resamples, size).astype(np.float32)
+    counts = np.empty((resamples, size), np.float32)
+    for block in _split_blocks(counts):
+        drawn = random.integers(0, size, block.shape) + np.arange(len(block))[:, None] * size
+        block[:] = np.bincount(drawn.ravel(), minlength=block.size).reshape(block.shape)
+    return counts
+
+
+def _split_blocks(counts: Counts) -> list[Counts]:
+    """Return views of [B, N] counts, each of a few replicates."""
+    return np.array_split(counts, 1 + counts.size // _BLOCK_SIZE)
