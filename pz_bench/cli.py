@@ -285,6 +285,7 @@ def _print_plan(
     )
 )
 def add(
+    context: typer.Context,
     agent: Annotated[
         str | None, typer.Argument(help="An agent, an algorithm, or a trained run's folder.")
     ] = None,
@@ -335,7 +336,9 @@ def add(
         from pz_bench.commands.added_table import write_table
         from pz_bench.commands.measuring import measure_selection
         from pz_bench.matrix.published_table import keep_other_rows, open_table, swap_rows
+        from pz_bench.store.files import reuse_parsed_files
 
+        context.with_resource(reuse_parsed_files())  # each step reads all published cells
         agent, model = adding.read_player(agent, model)
         suite = open_table(table, runs, replaces=runs == options.PUBLISHED_RUNS)
         row = adding.choose_row(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import traceback
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from pz_agents._user_code import is_pz_module
@@ -21,10 +21,10 @@ _HINT = re.compile(r"\. See what it serves: .*", re.DOTALL)
 _SILENCE = re.compile(r"No connection to \S+, tried|\S+ did not answer within")
 
 
-def add_failure(episode: Mapping[str, Any]) -> dict[str, Any]:
+def add_failure(episode: dict[str, Any]) -> dict[str, Any]:
     """Return the fields of a stored episode, with ``failure`` if it has failed."""
     if episode.get("status") != "failed" or episode.get("failure"):
-        return dict(episode)
+        return episode
     failure = _read_error(str(episode.get("error")))
     requests = (episode.get("error_notes") or {}).get("request_log", {}).get("requests", ())
     refused = [request for request in requests if "error" in request]

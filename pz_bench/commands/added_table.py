@@ -25,6 +25,7 @@ from pz_bench.report.drawings import reuse_drawings
 from pz_bench.store.sharing import SHARED, hold_suite
 from pz_bench.texttable import fit_table
 from pz_envs.files import write_atomic
+from pz_envs.imports import pause_gc
 
 _LIBRARIES = ("matplotlib", "numpy", "scipy")
 
@@ -50,7 +51,7 @@ def write_table(
             title = f"Paired tests of A: {row}   (percent)"
             open_console().print(fit_table(title, table, always=7))
 
-    with hold_suite(runs, suite):
+    with hold_suite(runs, suite), pause_gc():
         inputs = [version, row, str(out), _hash_suite(runs, suite)]
         if not details and (written := _read_note(note, inputs)):
             show_tests(written.lines)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import filecmp
 import fnmatch
+import os
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -81,7 +82,10 @@ def open_table(table: str, runs: Path, *, replaces: bool) -> store.Suite:
         ConfigError: there is no such table, or the file has several.
         DataError: a file is broken, or ``runs`` has other results under a published id.
     """
-    archive = find_published_store(table) or Path(table).expanduser()
+    built_in = find_published_store(table)
+    if built_in and _create_store(built_in, runs):
+        return store.read_suite(runs, table)
+    archive = built_in or Path(table).expanduser()
     if not archive.is_file():
         known = list(filter(find_published_store, matrix_names()))
         raise ConfigError(
@@ -114,6 +118,20 @@ def open_table(table: str, runs: Path, *, replaces: bool) -> store.Suite:
             added = (cell for cell in listed if cell.added and cell.id not in ids)
             store.write_suite(runs, replace(suite, cells=(*suite.cells, *added)))
     return suite
+
+
+def _create_store(archive: Path, runs: Path) -> bool:
+    """Make ``runs`` from a packed store, whole or not at all; False if ``runs`` exists."""
+    if os.path.lexists(runs):
+        return False
+    try:
+        runs.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=f".{runs.name}.", dir=runs.parent) as scratch:
+            unpack(archive, Path(scratch, runs.name))
+            Path(scratch, runs.name).rename(runs)
+    except OSError:  # another command was quicker, or the merge will name the cause
+        return False
+    return True
 
 
 def _has_cells(runs: Path, other: Path) -> bool:

@@ -30,6 +30,7 @@ from pz_bench.store.files import (
     VERSIONED,
     cell_folder,
     cell_folders,
+    parse_file,
     parse_versioned,
 )
 from pz_bench.store.progress import RATE_LIMITED, is_rate_limited
@@ -208,15 +209,19 @@ def read_cell(folder: Path) -> CellResult:
     """
     path = folder / CELL
     try:
-        values = parse_versioned(path.read_bytes(), path)
-        spec = parse_settings(CellSpec, values.pop("spec"), str(path))
-        values = upgrade_cell(folder, spec, values)
-        tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings", "changes")}
-        return CellResult(spec, **{**values, **tuples})
+        return parse_file(path, _parse_cell)
     except (OSError, ValueError, TypeError, KeyError, AttributeError, ConfigError) as error:
         raise DataError(
             f"{path} cannot be read ({error}). To measure it again: rm -r {folder}"
         ) from None
+
+
+def _parse_cell(path: Path, data: bytes) -> CellResult:
+    values = parse_versioned(data, path)
+    spec = parse_settings(CellSpec, values.pop("spec"), str(path))
+    values = upgrade_cell(path.parent, spec, values)
+    tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings", "changes")}
+    return CellResult(spec, **{**values, **tuples})
 
 
 def parent_folder(folder: Path, parent: Literal["sft", "trained_on"]) -> Path:

@@ -6,8 +6,9 @@ import functools
 import math
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import MISSING, dataclass, field, fields, replace
 from difflib import SequenceMatcher
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -29,6 +30,15 @@ from pz_envs.errors import DataError
 
 COMMANDS = "admissible_commands"
 PROMPT = "prompt"
+
+_NO_TEXTS: Mapping[str, Any] = {
+    "final_observation": "",
+    "instruction": "",
+    "scores_only": True,
+    "error_notes": None,
+}
+_SCORES_ONLY = b'"scores_only":true,"seconds":'
+"""How ``to_line`` marks an episode without its transcript."""
 
 
 @added_from("imagined_steps")
@@ -75,6 +85,13 @@ class EpisodeRecord:
     failure: Failure = ""
     flaws: Mapping[str, int] = field(default_factory=dict, hash=False)
     imagined_steps: int | None = None
+
+
+_FIELDS = tuple(item.name for item in fields(EpisodeRecord))
+_DEFAULTS = {
+    item.name: item.default for item in fields(EpisodeRecord) if item.default is not MISSING
+}
+_get_fields = itemgetter(*_FIELDS)
 
 
 def record(
@@ -206,15 +223,11 @@ def _unpack(turns: Iterable[Mapping[str, Any]], key: str) -> list[list[str] | No
 
 def without_transcript(episode: EpisodeRecord) -> EpisodeRecord:
     """Return the episode with all that tables need of it: of each turn, only the score."""
-    steps = tuple(_step_of(step["score"]) for step in episode.steps)
-    return replace(
-        episode,
-        steps=steps,
-        final_observation="",
-        instruction="",
-        scores_only=True,
-        error_notes=None,
-    )
+    return replace(episode, steps=_keep_scores(episode.steps), **_NO_TEXTS)
+
+
+def _keep_scores(steps: Iterable[Mapping[str, Any]]) -> tuple[dict[str, float], ...]:
+    return tuple([_step_of(step["score"]) for step in steps])
 
 
 @functools.lru_cache(maxsize=4096, typed=True)
@@ -240,9 +253,18 @@ def from_line(line: str | bytes) -> EpisodeRecord:
     Raises:
         DataError: the line is no complete record.
     """
+    return _parse_line(line, scores_only=False)
+
+
+def _parse_line(line: str | bytes, *, scores_only: bool) -> EpisodeRecord:
     try:
-        values = add_failure(parse_versioned(line, "the episode"))
-        return EpisodeRecord(**{**values, "steps": tuple(values["steps"])})
+        stored = add_failure(parse_versioned(line, "the episode"))
+        values = {**_DEFAULTS, "flaws": {}, **stored, "steps": tuple(stored["steps"])}
+        if scores_only:
+            values.update(_NO_TEXTS, steps=_keep_scores(stored["steps"]))
+        if len(values) != len(_FIELDS):
+            raise ValueError(f"it lacks or adds {', '.join(sorted(values.keys() ^ _FIELDS))}")
+        return EpisodeRecord(*_get_fields(values))  # several times faster than by keyword
     except (ValueError, TypeError, KeyError) as error:
         raise DataError(f"broken episode line: {error}") from None
 
@@ -286,12 +308,26 @@ def read_episodes(folder: Path) -> tuple[EpisodeRecord, ...]:
     return tuple(_scan(folder)[0])
 
 
-def _scan(folder: Path) -> tuple[list[EpisodeRecord], int]:
+def read_scores(folder: Path) -> tuple[EpisodeRecord, ...]:
+    """Return ``read_episodes``, each ``without_transcript``."""
+    return tuple(_scan(folder, functools.partial(_parse_line, scores_only=True))[0])
+
+
+def read_transcripts(folder: Path) -> tuple[EpisodeRecord, ...]:
+    """Return those of ``read_episodes`` that have a transcript; the others are not parsed."""
+    episodes, _ = _scan(folder, lambda line: None if _SCORES_ONLY in line else from_line(line))
+    return tuple(episode for episode in episodes if not episode.scores_only)
+
+
+def _scan(
+    folder: Path, parse: Callable[[bytes], EpisodeRecord | None] = from_line
+) -> tuple[list[EpisodeRecord], int]:
     """Return the whole records, sorted, first of each number, and the length of the whole lines."""
     episodes: dict[int, EpisodeRecord] = {}
     length = 0
-    for episode, size in parse_lines(folder / EPISODES, folder, from_line):
-        episodes.setdefault(episode.episode, episode)
+    for episode, size in parse_lines(folder / EPISODES, folder, parse):
+        if episode is not None:
+            episodes.setdefault(episode.episode, episode)
         length += size
     return [episodes[number] for number in sorted(episodes)], length
 

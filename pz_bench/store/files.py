@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import contextvars
 import json
 import shutil
 from collections.abc import Callable, Iterator
@@ -23,6 +25,10 @@ TRAIN = "train"
 VERSIONED = {FORMAT_KEY: FORMAT_VERSION}
 
 Parsed = TypeVar("Parsed")
+
+_parsed: contextvars.ContextVar[dict[tuple[Path, bytes], Any] | None] = contextvars.ContextVar(
+    "parsed", default=None
+)
 
 
 def cell_folder(runs: Path, identifier: str) -> Path:
@@ -51,16 +57,37 @@ def free_bytes(runs: Path) -> int:
     return shutil.disk_usage(next(up for up in (path, *path.parents) if up.exists())).free
 
 
+@contextlib.contextmanager
+def reuse_parsed_files() -> Iterator[None]:
+    """Let ``parse_file`` parse the same bytes only once. The block must not change its results."""
+    token = _parsed.set({})
+    try:
+        yield
+    finally:
+        _parsed.reset(token)
+
+
+def parse_file(path: Path, parse: Callable[[Path, bytes], Parsed]) -> Parsed:
+    """Return what ``parse`` makes of a file's path and content."""
+    key = path, path.read_bytes()
+    if (known := _parsed.get()) is None:
+        return parse(*key)
+    if key not in known:
+        known[key] = parse(*key)
+    parsed: Parsed = known[key]
+    return parsed
+
+
 def parse_versioned(text: str | bytes, source: Path | str) -> dict[str, Any]:
     """Return a stored JSON object without its format version, which is checked first."""
-    values = _parse_json(text)
+    values = parse_json(text)
     if not isinstance(values, dict):
         raise ValueError("it is not a JSON object")
     check_format(values.pop(FORMAT_KEY, None), source)
     return values
 
 
-def _parse_json(text: str | bytes) -> Any:
+def parse_json(text: str | bytes) -> Any:
     """Return what ``json.loads`` does, in less time."""
     try:
         return from_json(text, cache_strings="keys")

@@ -33,7 +33,7 @@ from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import DataError
 from pz_envs.files import sha256_file
 
-_VERSION_IN_FILE = re.compile(rf'"{FORMAT_KEY}":\s*(\d+)'.encode())
+_OTHER_VERSION = re.compile(rf'"{FORMAT_KEY}":\s*(?!{FORMAT_VERSION}\b)(\d+)'.encode())
 
 
 def verify(runs: Path) -> list[str]:
@@ -105,7 +105,7 @@ def _refuse_newer_files(runs: Path) -> None:
     for path in files:
         with contextlib.suppress(OSError, ValueError):
             data = path.read_bytes()
-            if all(int(number) <= FORMAT_VERSION for number in _VERSION_IN_FILE.findall(data)):
+            if all(int(number) <= FORMAT_VERSION for number in set(_OTHER_VERSION.findall(data))):
                 continue
             for text in data.splitlines() if path.name == EPISODES else (data,):
                 parse_versioned(text, path)

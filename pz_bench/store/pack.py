@@ -79,14 +79,15 @@ def unpack(archive: Path, runs: Path) -> None:
     Raises:
         DataError: it is no archive, is cut short, or names a file outside the store.
     """
+    root = runs.resolve()
     try:
         with tarfile.open(archive) as members:
             for member in members:
                 content = members.extractfile(member) if member.isfile() else None
                 if content is None:
                     continue
-                target = (runs / member.name).resolve()
-                if not target.is_relative_to(runs.resolve()):
+                target = (root / member.name).resolve()
+                if not target.is_relative_to(root):
                     raise DataError(f"{archive} names a file outside its store: {member.name}")
                 target.parent.mkdir(parents=True, exist_ok=True)
                 with target.open("wb") as file:

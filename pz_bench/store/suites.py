@@ -20,16 +20,15 @@ from pz_bench.protocol.schema import Reference
 from pz_bench.store.cells import (
     CellResult,
     Status,
-    read_result,
+    read_cell,
 )
-from pz_bench.store.episodes import (
-    without_transcript,
-)
+from pz_bench.store.episodes import read_scores
 from pz_bench.store.files import (
     CELL,
     TRAIN,
     VERSIONED,
     cell_folder,
+    parse_file,
     parse_versioned,
 )
 from pz_bench.store.spending import read_spending
@@ -111,40 +110,44 @@ def read_suite(runs: Path, name: str) -> Suite:
             f"There: {', '.join(known) or 'none yet; pz-bench run --matrix starts one'}"
         )
     try:
-        values = parse_versioned(path.read_bytes(), path)
-        for cell in values["cells"]:  # in place, so that not both forms of all are held
-            cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
-            if "price" in cell:
-                cell["price"] = parse_settings(Price, cell["price"], str(path))
-            cell["findings"] = tuple(cell.get("findings", ()))
-            cell["current_data"] = tuple(dict(cell.get("current_data", ())).items())
-            cell["other_prices"] = tuple(
-                (str(model), None if price is None else parse_settings(Price, price, str(path)))
-                for model, price in cell.get("other_prices", ())
-            )
-        cells = tuple(SuiteCell(**cell) for cell in values["cells"])
-        unselected = (
-            parse_settings(CellSpec, spec, str(path)) for spec in values.get("unselected", ())
-        )
-        claims = tuple(parse_settings(Claim, item, str(path)) for item in values.get("claims", ()))
-        controls = tuple(values.get("controls", ()))
-        question, answer = (str(values.get(key, "")) for key in ("question", "answer"))
-        return Suite(
-            *(values["name"], values["title"], cells, tuple(unselected), claims, controls),
-            question,
-            answer,
-            tuple(parse_settings(TableLayout, t, str(path)) for t in values.get("tables", ())),
-            tuple(parse_settings(PublishedRow, p, str(path)) for p in values.get("published", ())),
-            parse_settings(Reference, board, str(path))
-            if (board := values.get("leaderboard"))
-            else None,
-            tuple(map(str, values.get("absent", ()))),
-            tuple(map(str, values.get("by_success", ()))),
-        )
+        return parse_file(path, _parse_suite)
     except (OSError, ValueError, TypeError, KeyError, ConfigError) as error:
         raise DataError(
             f"{path} cannot be read ({error}). To write it anew, run its matrix again."
         ) from None
+
+
+def _parse_suite(path: Path, data: bytes) -> Suite:
+    values = parse_versioned(data, path)
+    for cell in values["cells"]:  # in place, so that not both forms of all are held
+        cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
+        if "price" in cell:
+            cell["price"] = parse_settings(Price, cell["price"], str(path))
+        cell["findings"] = tuple(cell.get("findings", ()))
+        cell["current_data"] = tuple(dict(cell.get("current_data", ())).items())
+        cell["other_prices"] = tuple(
+            (str(model), None if price is None else parse_settings(Price, price, str(path)))
+            for model, price in cell.get("other_prices", ())
+        )
+    cells = tuple(SuiteCell(**cell) for cell in values["cells"])
+    unselected = (
+        parse_settings(CellSpec, spec, str(path)) for spec in values.get("unselected", ())
+    )
+    claims = tuple(parse_settings(Claim, item, str(path)) for item in values.get("claims", ()))
+    controls = tuple(values.get("controls", ()))
+    question, answer = (str(values.get(key, "")) for key in ("question", "answer"))
+    return Suite(
+        *(values["name"], values["title"], cells, tuple(unselected), claims, controls),
+        question,
+        answer,
+        tuple(parse_settings(TableLayout, t, str(path)) for t in values.get("tables", ())),
+        tuple(parse_settings(PublishedRow, p, str(path)) for p in values.get("published", ())),
+        parse_settings(Reference, board, str(path))
+        if (board := values.get("leaderboard"))
+        else None,
+        tuple(map(str, values.get("absent", ()))),
+        tuple(map(str, values.get("by_success", ()))),
+    )
 
 
 def write_suite(runs: Path, suite: Suite) -> None:
@@ -241,14 +244,14 @@ def load_suite(runs: Path, name: str) -> list[CellResult]:
 def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
     folder = cell_folder(runs, cell.id)
     if (folder / CELL).exists():
-        result = read_result(folder)
+        result = read_cell(folder)
         if result.status == "done" or cell.reason is None:
             training = _list_training_costs(folder, cell)
             costs = _list_evaluation_costs(folder, cell) + training
             return replace(
                 result,
                 spec=with_paths_of(result.spec, cell.spec),
-                episodes=tuple(map(without_transcript, result.episodes)),
+                episodes=read_scores(folder),
                 spending=sum_spending(spent for spent, _ in costs) if costs else None,
                 usd=sum_usd(costs) if costs else None,
                 training_usd=sum_usd(training) if training else None,

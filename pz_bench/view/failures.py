@@ -127,12 +127,11 @@ def count_endings(episodes: Iterable[EpisodeRecord]) -> list[tuple[str, int]]:
     return sorted(counts.items(), key=lambda item: (-item[1], item[0]))
 
 
-def count_tasks(episodes: Iterable[EpisodeRecord]) -> dict[str, Tally]:
+def count_tasks(episodes: Sequence[EpisodeRecord]) -> dict[str, Tally]:
     """Return each task's tally, the task with the most failures first."""
-    tallies: dict[str, Tally] = {}
-    for episode in episodes:
-        won, played = tallies.get(task_of(episode), (0, 0))
-        tallies[task_of(episode)] = Tally(won + (not has_failed(episode)), played + 1)
+    played = Counter(map(task_of, episodes))
+    won = Counter(task_of(episode) for episode in episodes if not has_failed(episode))
+    tallies = {task: Tally(won[task], number) for task, number in played.items()}
     return dict(sorted(tallies.items(), key=lambda item: (item[1].won - item[1].played, item[0])))
 
 

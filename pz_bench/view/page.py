@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -124,7 +124,9 @@ def to_json(cell: CellResult) -> str:
 
 def episode_data(episode: EpisodeRecord) -> dict[str, Any]:
     """Return an episode with its outcome and ending, and each reply's reasoning and command."""
-    values = asdict(episode) | {
+    values = {item.name: getattr(episode, item.name) for item in fields(episode)}
+    values |= {
+        "steps": tuple(map(dict, episode.steps)),
         "outcome": failures.outcome(episode),
         "ending": failures.ending(episode),
         "task": failures.task_of(episode),

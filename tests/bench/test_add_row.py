@@ -77,6 +77,17 @@ def test_suite_is_written_under_its_lock(archive, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+def test_new_store_equals_a_merged_one(tmp_path):
+    new, merged = tmp_path / "runs/new", tmp_path / "merged"
+    merged.mkdir()
+    suites = [open_table("from-rewards", runs, replaces=True) for runs in (new, merged)]
+    assert suites[0] == suites[1]
+    assert store.verify(new) == []
+    assert store.load_suite(new, "from-rewards") == store.load_suite(merged, "from-rewards")
+    assert list(new.parent.iterdir()) == [new]
+
+
+@pytest.mark.slow
 def test_row_is_paired_and_completed_later(add, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(Column, "has_same_data", lambda column: column.heading == "Line")

@@ -12,6 +12,8 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.commands import status
 from pz_bench.store import EpisodeRecord, Suite, SuiteCell, hold_cell, is_held, to_line
+from pz_bench.store.episodes import read_scores, read_transcripts
+from pz_bench.store.files import reuse_parsed_files
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import Locked
 
@@ -263,3 +265,25 @@ def test_status_shows_no_share_where_no_maximum_is_told(tmp_path, changes, share
     finished(tmp_path, **changes)
     cell = status.read_status(tmp_path, *status.list_cells(tmp_path))
     assert (cell.score, cell.success) == (share, share)
+
+
+def test_scores_and_transcripts_are_read_apart(tmp_path):
+    whole = episode(0, final_observation='"scores_only":true,"seconds":', instruction="Win.")
+    packed = store.without_transcript(episode(1))
+    (tmp_path / store.EPISODES).write_text(to_line(whole) + to_line(packed))
+    assert read_transcripts(tmp_path) == (whole,)
+    assert read_scores(tmp_path) == (store.without_transcript(whole), packed)
+
+
+def test_unknown_field_of_an_episode_is_named():
+    with pytest.raises(DataError, match="lacks or adds colour"):
+        store.from_line(json.dumps(json.loads(to_line(episode(0))) | {"colour": 1}))
+
+
+def test_reused_cell_follows_its_file(tmp_path):
+    folder = finished(tmp_path)
+    with reuse_parsed_files():
+        assert store.read_cell(folder) is store.read_cell(folder)
+        store.reopen_cell(folder)
+        assert store.read_cell(folder).status == "partial"
+    assert store.read_cell(folder) is not store.read_cell(folder)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -21,6 +20,7 @@ from pz_bench.scores import Metric, Score, rounded
 from pz_bench.scores.decoding import how_played
 from pz_bench.scores.instances import find_env_row, scored_episodes
 from pz_bench.store import CellResult
+from pz_bench.store.files import parse_json
 
 MOST_POINTS = 24
 """Points of a learning curve; a longer training is averaged over equal runs of steps."""
@@ -54,7 +54,7 @@ def read_training(folder: Path) -> list[dict[str, float]]:
         DataError: a line that is not the last is broken.
     """
     metrics, timings = (
-        [line for line, _ in store.parse_lines(folder / "train" / name, folder, json.loads)]
+        [line for line, _ in store.parse_lines(folder / "train" / name, folder, parse_json)]
         for name in ("metrics.jsonl", "timings.jsonl")
     )
     steps: dict[int, dict[str, float]] = {int(line["step"]): line for line in metrics}

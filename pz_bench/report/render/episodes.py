@@ -17,6 +17,7 @@ from typing import Any
 from pz_bench import store, view
 from pz_bench.report.content.board import Leaderboard, Origin
 from pz_bench.store import CellResult, EpisodeRecord
+from pz_bench.store.episodes import read_transcripts
 from pz_bench.view import page
 from pz_bench.view.failures import has_failed
 
@@ -56,8 +57,7 @@ def sample_page(board: Leaderboard, origin: Origin) -> str:
 def _sample_cells(runs: Path, cells: Sequence[CellResult], room: int) -> Iterator[CellResult]:
     """Yield the cells with episodes until ``room`` bytes are full; failures and wins take turns."""
     for cell in cells:
-        stored = store.read_episodes(store.cell_folder(runs, cell.id))
-        episodes = [episode for episode in stored if not episode.scores_only]
+        episodes = read_transcripts(store.cell_folder(runs, cell.id))
         failed = filter(has_failed, episodes)
         won = itertools.filterfalse(has_failed, episodes)
         kept: list[EpisodeRecord] = []
