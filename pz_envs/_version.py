@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import importlib.util
 from pathlib import Path
 
 from pz_envs._formats import FORMAT_VERSION
-from pz_envs.files import sha256_file
 
 VERSION = "0.9.0"
 PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
@@ -24,7 +24,8 @@ def hash_packages(*packages: str) -> str:
     for package in packages:
         spec = importlib.util.find_spec(package)
         for folder in (spec.submodule_search_locations if spec else None) or ():
-            for path in sorted(Path(folder).rglob("*.py")):
-                name = f"{package}/{path.relative_to(folder).as_posix()}"
-                digest.update(f"{name} {sha256_file(path)}\n".encode())
+            names = glob.glob("**/*.py", root_dir=folder, recursive=True)
+            for name in sorted(names):
+                content = hashlib.sha256(Path(folder, name).read_bytes()).hexdigest()
+                digest.update(f"{package}/{name} {content}\n".encode())
     return digest.hexdigest()

@@ -101,6 +101,11 @@ def rows() -> tuple[EnvRow, ...]:
     return tuple(row for family in families().values() for row in family.rows)
 
 
+@functools.cache
+def _shipped_rows() -> dict[str, EnvRow]:
+    return {row.id: row for family in _shipped() for row in family.rows}
+
+
 def find(name: str) -> EnvRow:
     """Return the row of an environment; the form ``pz_envs:pz/Zork1-v0`` is understood too.
 
@@ -110,7 +115,7 @@ def find(name: str) -> EnvRow:
         ConfigError: no such id; the message names the nearest one.
     """
     wanted = name.removeprefix("pz_envs:")
-    table = {row.id: row for family in _shipped() for row in family.rows}
+    table = _shipped_rows()
     if wanted not in table:  # only then look through the installed packages
         table = {row.id: row for row in rows()}
     if wanted in table:

@@ -199,7 +199,10 @@ def main(descriptor: str, parent: str, scratch: str, function: str) -> None:
             from pz_envs.platforms import limit_memory
 
             limit_memory(start["memory_mb"])
-        code = resolve_name(function)(connection, **start["arguments"])
+        gc.disable()  # imports leave many objects and little garbage
+        target = resolve_name(function)
+        gc.enable()
+        code = target(connection, **start["arguments"])
     finally:
         if scratch and _is_orphan(connection, int(parent)):
             watcher.join()  # it removes the folder first

@@ -40,11 +40,13 @@ class Settings(pydantic.BaseModel):
         """Read a single value as a list of one, and YAML's ``off`` as the choice of that name."""
         if value is None or isinstance(value, list | tuple):
             return value
-        types = _union_members(cls.model_fields[str(info.field_name)].annotation)
+        types, takes_only_lists = _read_annotation(cls, str(info.field_name))
         if value is False and bool not in types and any("off" in get_args(t) for t in types):
             return "off"
+        if not takes_only_lists:
+            return value
         is_single = isinstance(value, str | Mapping | Settings) or not isinstance(value, Iterable)
-        return [value] if is_single and all(map(_is_list, types)) else value
+        return [value] if is_single else value
 
     @classmethod
     def _keys_in_mappings(cls, values: Mapping[str, Any]) -> Mapping[str, str]:
@@ -53,6 +55,13 @@ class Settings(pydantic.BaseModel):
         They are suggested for an unknown key. ``values`` are the settings that the user gave.
         """
         return {}
+
+
+@functools.lru_cache(maxsize=4096)
+def _read_annotation(kind: type[Settings], name: str) -> tuple[list[Any], bool]:
+    """Return the types that a field allows, and whether all of them are lists."""
+    types = _union_members(kind.model_fields[name].annotation)
+    return types, all(map(_is_list, types))
 
 
 def _union_members(annotation: Any) -> list[Any]:

@@ -21,7 +21,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from fractions import Fraction
+from operator import add, floordiv, mul, sub
 from typing import Any, Literal, NamedTuple, cast
 
 import numpy as np
@@ -34,7 +34,6 @@ from pz_envs._records.record import Record, RowError, excerpt
 from pz_envs._records.splits import Selection, select_split
 from pz_envs._records.tables import scan_parquet
 from pz_envs.countdown.chance import blind_chance
-from pz_envs.countdown.expression import combine
 from pz_envs.countdown.files import FILES
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError
@@ -49,6 +48,7 @@ _ATTEMPTS = 20_000
 _LEAST_CHANCE = {2: 0.125, 3: 0.011, 4: 0.001, 5: 0.0005, 6: 1.0}
 _COLUMNS = ("nums", "numbers", "target")
 _WHOLE = re.compile(r"([-+]?[0-9]{1,30})(?:\.0*)?")
+_WHOLE_OPERATIONS = {"+": add, "-": sub, "*": mul, "/": floordiv}
 _PRECEDENCE = {"+": 1, "-": 1, "*": 2, "/": 2, "": 3}
 
 
@@ -133,17 +133,16 @@ def generate(rng: np.random.Generator, split: Split, knobs: Knobs) -> Puzzle:
 
 def _join_all(numbers: tuple[int, ...], draws: np.ndarray, operators: str) -> int | None:
     """Return the whole number that random operations make of all numbers, or None."""
-    pool: list[Fraction | None] = [Fraction(n) for n in numbers]
+    pool = list(numbers)
     choices = iter(draws.tolist())
     while len(pool) > 1:
         left = pool.pop(int(next(choices) * len(pool)))
         right = pool.pop(int(next(choices) * len(pool)))
-        value = combine(left, operators[int(next(choices) * len(operators))], right)
-        if value is None or value.denominator != 1:
+        symbol = operators[int(next(choices) * len(operators))]
+        if symbol == "/" and (right == 0 or left % right):
             return None
-        pool.append(value)
-    (result,) = pool
-    return None if result is None else result.numerator
+        pool.append(_WHOLE_OPERATIONS[symbol](left, right))
+    return pool[0]
 
 
 def load_tasks(source: str, split: Split) -> tuple[Puzzle, ...]:
