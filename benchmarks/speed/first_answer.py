@@ -18,6 +18,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+import numpy as np
+
 TRAIN = "pz_agents.cli train --preset recommended --env pz/ALFWorld-v0 --resume never --algorithm"
 ADD = "pz_bench.cli add ./mine.py -e Countdown --seeds 0"
 COMMANDS = {
@@ -49,20 +51,31 @@ def time_command(checkout: Path, folder: str, name: str) -> float:
     return ended.children_user + ended.children_system - began.children_user - began.children_system
 
 
+def time_pair(other: Path, name: str, caches: list[str]) -> list[tuple[float, float]]:
+    """Return a command's seconds in the other checkout and here, for each state of the cache."""
+    with tempfile.TemporaryDirectory() as there, tempfile.TemporaryDirectory() as here:
+        this = Path(__file__).parents[2]
+        return [(time_command(other, there, name), time_command(this, here, name)) for _ in caches]
+
+
 def main() -> None:
-    """Print both checkouts' times and their ratios."""
+    """Print both checkouts' mean times, their ratio, and the ratio of each pair."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("other", type=Path, help="a checkout of another release")
     parser.add_argument("names", nargs="+", choices=COMMANDS)
     parser.add_argument("--empty", action="store_true", help="leave out the full cache")
+    parser.add_argument("--pairs", type=int, default=3, help="a shared machine needs several")
     options = parser.parse_args()
+    caches = ["empty"] if options.empty else ["empty", "full"]
     for name in options.names:
-        with tempfile.TemporaryDirectory() as there, tempfile.TemporaryDirectory() as here:
-            for cache in ["empty"] if options.empty else ["empty", "full"]:
-                before = time_command(options.other, there, name)
-                now = time_command(Path(__file__).parents[2], here, name)
-                times = f"{before:.1f} s there, {now:.1f} s here"
-                print(f"{name}, {cache} cache: {times}, ratio {now / before:.2f}", flush=True)
+        seconds = np.array([time_pair(options.other, name, caches) for _ in range(options.pairs)])
+        for cache, pairs in zip(caches, seconds.swapaxes(0, 1), strict=True):
+            before, now = pairs.mean(axis=0)
+            ratios = " ".join(f"{here / there:.2f}" for there, here in pairs)
+            times = f"{before:.1f} s there, {now:.1f} s here"
+            print(
+                f"{name}, {cache} cache: {times}, ratio {now / before:.2f} ({ratios})", flush=True
+            )
 
 
 if __name__ == "__main__":
