@@ -10,7 +10,7 @@ import numpy as np
 
 from pz_bench.report.content.curves import PLAYED, Training
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.chart import Chart, count_axis, value_axis
+from pz_bench.report.plots.chart import END_MARGIN, Chart, count_axis, value_axis
 from pz_bench.report.plots.curves import smooth
 from pz_bench.report.plots.fonts import choose_fonts
 
@@ -93,7 +93,7 @@ def draw_panels(panels: Sequence[Panel], labels: Sequence[str]) -> bytes:
             xs, ys = np.transpose([point for curve in panel.points.values() for point in curve])
             low, high = min(ys.min(), 0.0), max(ys.max(), 0.0)
             room = 0.05 * (high - low or 1.0)
-            x_axis = count_axis(1.04 * xs.max(), panel.axis)
+            x_axis = count_axis(END_MARGIN * xs.max(), panel.axis)
             chart = Chart(frame, x_axis, value_axis(low - room, high + room))
             chart.title(panel.title)
             for curve, style in zip(panel.points.values(), _STYLES, strict=False):

@@ -195,6 +195,7 @@ def pair_up(
     """Return the values of two rows on the instances that they share; None without any."""
     left, right = RowCells.of(left), RowCells.of(right)
     if left.played == right.played and left.task_ids == right.task_ids and not left.conflicts:
+        # The usual case. It equals the other, with what each row has computed already.
         both, rows = left, [left.means(metric), right.means(metric)]
     else:
         both = RowCells([*left, *right])

@@ -28,7 +28,10 @@ def played_by_most(cells: Sequence[CellResult]) -> dict[str, str]:
     """
     ordered = sorted(cells, key=lambda cell: (not cell.data, cell.id))
     counts = Counter(itertools.chain.from_iterable(played_tasks(cell).items() for cell in ordered))
-    return dict(item for item, _ in reversed(counts.most_common()))
+    most: dict[str, str] = {}
+    for (key, value), _ in counts.most_common():
+        most.setdefault(key, value)
+    return most
 
 
 def list_reasons(

@@ -62,5 +62,6 @@ def test_pdf_needs_no_font(frame):
 
 def test_ticks_are_round():
     assert list(value_axis(-0.31, 0.11).ticks.values()) == ["−0.3", "−0.2", "−0.1", "0", "0.1"]
+    assert list(value_axis(-1e5, 3.2e6, intervals=4).ticks.values()) == ["0", "1M", "2M", "3M"]
     assert list(count_axis(8000, intervals=3).ticks.values()) == ["0", "5,000"]
     assert list(count_axis(0).ticks.values()) == ["0", "1"]

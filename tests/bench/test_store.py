@@ -12,7 +12,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.commands import status
 from pz_bench.store import EpisodeRecord, Suite, SuiteCell, hold_cell, is_held, to_line
-from pz_bench.store.episodes import read_scores, read_transcripts
+from pz_bench.store.episodes import _SCORES_ONLY, read_scores, read_transcripts
 from pz_bench.store.files import reuse_parsed_files
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import Locked
@@ -272,6 +272,7 @@ def test_scores_and_transcripts_are_read_apart(tmp_path):
     packed = store.without_transcript(episode(1))
     (tmp_path / store.EPISODES).write_text(to_line(whole) + to_line(packed))
     assert read_transcripts(tmp_path) == (whole,)
+    assert _SCORES_ONLY in to_line(packed).encode()
     assert read_scores(tmp_path) == (store.without_transcript(whole), packed)
 
 

@@ -231,9 +231,7 @@ def _title(board: Leaderboard, group: Group) -> str:
 def _draw_bars(frame: Frame, board: Leaderboard, group: Group) -> None:
     every = _bars(board, group)
     bars = _best(every)
-    ticks = QUARTERS
-    if isinstance(group, Environment) and (group.returns or group.max_points):
-        ticks = {0: write_share(group, 0.0), 100: write_share(group, 1.0)}
+    ticks = canvas.score_ticks(group) if isinstance(group, Environment) else QUARTERS
     names = map(canvas.name, canvas.row_names(board, [bar.label for bar in bars]))
     # Every panel has room for the longest list, so that all bars are equally thick.
     rows = Axis(frame.box.height / _BAR_LINE - 0.55, -0.55, dict(enumerate(names)))

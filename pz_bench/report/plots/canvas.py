@@ -14,7 +14,7 @@ import re
 import warnings
 import zlib
 from collections import Counter
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -25,9 +25,10 @@ from matplotlib.transforms import Bbox
 from PIL import Image
 from rich.cells import cell_len
 
-from pz_bench.report.content.board import Leaderboard, Row
+from pz_bench.report.content.board import Environment, Leaderboard, Row
+from pz_bench.report.content.cells import write_share
 from pz_bench.report.drawings import draw_once
-from pz_bench.report.plots.chart import INK, LEGEND_LINE, LETTER, Chart, Frame, Style
+from pz_bench.report.plots.chart import INK, LEGEND_LINE, LETTER, QUARTERS, Chart, Frame, Style
 from pz_bench.report.plots.fonts import FAMILY, Fonts, choose_fonts
 from pz_envs._terminal import printable
 
@@ -119,6 +120,13 @@ def row_names(board: Leaderboard, labels: Sequence[str]) -> list[str]:
     """Return the short name of each label; what is no row's label stays."""
     names = board.row_names
     return [names.get(label, label) for label in labels]
+
+
+def score_ticks(column: Environment) -> Mapping[int, str]:
+    """Return the ticks of a column's scores, by their place in percent."""
+    if column.returns or column.max_points:
+        return {0: write_share(column, 0.0), 100: write_share(column, 1.0)}
+    return QUARTERS
 
 
 def fonts_of(board: Leaderboard) -> Fonts:

@@ -15,7 +15,7 @@ import numpy as np
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Polygon
-from matplotlib.ticker import MaxNLocator
+from matplotlib.ticker import EngFormatter, MaxNLocator
 from matplotlib.transforms import Bbox, TransformedBbox
 from numpy.typing import ArrayLike
 from rich.cells import cell_len
@@ -34,6 +34,9 @@ TO_BASELINE = 0.04
 
 QUARTERS = {tick: str(tick) for tick in range(0, 101, 25)}
 """The ticks of an axis in percent."""
+
+END_MARGIN = 1.04
+"""How far an axis of episodes or steps reaches beyond the last point."""
 
 _ROUND_STEPS = (1, 2, 2.5, 5, 10)
 _TICK_GAP = 0.05
@@ -69,9 +72,11 @@ def count_axis(end: float, label: str = "", intervals: int = 5) -> Axis:
 
 def value_axis(low: float, high: float, label: str = "", intervals: int = 5) -> Axis:
     """Return an axis with round ticks, and at most ``intervals`` between them."""
-    ticks = MaxNLocator(intervals, steps=_ROUND_STEPS).tick_values(low, high)
-    ticks = np.where(np.abs(ticks) < 1e-9 * (high - low), 0.0, ticks)  # else 5.5e-17 stands for 0
-    texts = {tick: f"{tick:,.8g}".replace("-", "−") for tick in ticks if low <= tick <= high}
+    ticks = np.array(MaxNLocator(intervals, steps=_ROUND_STEPS).tick_values(low, high))
+    ticks[np.abs(ticks) < 1e-9 * (high - low)] = 0.0  # else 5.5e-17 stands for 0
+    is_short = 0.01 < max(abs(low), abs(high)) < 1000  # longer numbers would leave the margin
+    write = "{:.8g}".format if is_short else EngFormatter(sep="").format_eng
+    texts = {tick: write(tick).replace("-", "−") for tick in ticks if low <= tick <= high}
     return Axis(low, high, texts, label)
 
 
@@ -178,7 +183,8 @@ class Chart:
         for y, text in zip(ticks, axis.ticks.values(), strict=True):
             frame.write(box.x0 - _TICK_GAP, y - TO_BASELINE, text, "right")
         if axis.label:
-            left = box.x0 - 0.17 - LETTER * max(map(len, axis.ticks.values()), default=0)
+            ticks_width = LETTER * max(map(len, axis.ticks.values()), default=0)
+            left = max(box.x0 - 0.17 - ticks_width, frame.title_left)
             middle = box.y0 + box.height / 2
             frame.write(left, middle, axis.label, "center", rotation=90, rotation_mode="anchor")
 

@@ -21,15 +21,22 @@ from pz_bench import stats
 from pz_bench.report.content.board import Curve, HeldOutCurve, Leaderboard
 from pz_bench.report.content.curves import MEASURES
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.chart import INK, RULE, Chart, Frame, Style, count_axis, value_axis
+from pz_bench.report.plots.chart import (
+    END_MARGIN,
+    INK,
+    RULE,
+    Chart,
+    Frame,
+    Style,
+    count_axis,
+    value_axis,
+)
 from pz_bench.texttable import number_range
 
 _FEWEST_TO_SMOOTH = 8
 _MOST_IN_A_PANEL = 6
 _MOST_SMALL_PANELS = 28
 _START_DASHES = ("dashed", "dotted", "dashdot")
-_MARGIN = 1.04
-"""How far an axis of episodes or steps reaches beyond the last point."""
 
 
 def trained_environments(board: Leaderboard) -> list[str]:
@@ -232,7 +239,7 @@ def _draw_held_out(frame: Frame, board: Leaderboard, environment: str) -> None:
     curves, levels = _held_out_curves(board, environment), _random_levels(board, environment)
     points = [*levels.values(), *(value for curve in curves for value in (*curve.low, *curve.high))]
     low, high = min(0.0, *points), max(1.0, *points)
-    x = count_axis(_MARGIN * max(curve.env_steps[-1] for curve in curves), "environment steps")
+    x = count_axis(END_MARGIN * max(curve.env_steps[-1] for curve in curves), "environment steps")
     y = value_axis(low - 0.03 * (high - low), high + 0.06 * (high - low), "points in evaluation")
     chart = Chart(frame, x, y)
     chart.title(canvas.name(board.short_names[environment]))
@@ -267,13 +274,11 @@ def _small_panels(board: Leaderboard, environment: str) -> Figure:
     """Return a figure with a small panel for each row, in the table's order, on common axes."""
     rows = {row.label: row for row in board.rows}
     curves = sorted(_curves(board, environment), key=lambda curve: list(rows).index(curve.row))
-    scale, ink, by_episodes = _scale(curves), canvas.colours(board), _by_episodes(curves)
-    lines = [(c.episodes if by_episodes else c.steps, scale * smooth(c.values)) for c in curves]
-    bands = [[scale * smooth(end or c.values) for end in (c.low, c.high)] for c in curves]
+    ink, lines, bands = canvas.colours(board), _smooth_lines(curves), _smooth_bands(curves)
     low, high = min(band[0].min() for band in bands), max(band[1].max() for band in bands)
     room = 0.08 * (high - low) or 1.0
     measure = MEASURES[curves[0].measure].format("training")
-    unit = "episodes" if by_episodes else "steps"
+    unit = "episodes" if _by_episodes(curves) else "steps"
     title = f"{canvas.name(board.short_names[environment])}: {measure}, by training {unit}"
     if limits := [curve.turn_limit for curve in curves if curve.turn_limit]:
         title += f" (turn limit {number_range(limits)})"
@@ -299,12 +304,21 @@ def _by_episodes(curves: Sequence[Curve]) -> bool:
     return all(curve.episodes for curve in curves)
 
 
+def _smooth_lines(curves: Sequence[Curve]) -> list[tuple[Sequence[float], stats.Floats]]:
+    """Return the x and the y of each curve, in the panel's units."""
+    scale, by_episodes = _scale(curves), _by_episodes(curves)
+    return [(c.episodes if by_episodes else c.steps, scale * smooth(c.values)) for c in curves]
+
+
+def _smooth_bands(curves: Sequence[Curve]) -> list[list[stats.Floats]]:
+    """Return the lower and the upper edge of each curve's band, in the panel's units."""
+    scale = _scale(curves)
+    return [[scale * smooth(end or c.values) for end in (c.low, c.high)] for c in curves]
+
+
 def _draw(frame: Frame, board: Leaderboard, curves: Sequence[Curve]) -> None:
     labels, scale = [curve.row for curve in curves], _scale(curves)
-    lines = [
-        (c.episodes if _by_episodes(curves) else c.steps, scale * smooth(c.values)) for c in curves
-    ]
-    bands = [[scale * smooth(end or c.values) for end in (c.low, c.high)] for c in curves]
+    lines, bands = _smooth_lines(curves), _smooth_bands(curves)
     starts = _starts(curves)
     levels = [scale * level for level in starts.values()]
     end = max(at[-1] for at, _ in lines)
@@ -337,7 +351,7 @@ def _make_chart(
     if limits and protocol == "training":
         unit += f" (turn limit {number_range(limits)})"
     y = value_axis(low - 0.02 * (top - low), top, MEASURES[curves[0].measure].format(protocol))
-    chart = Chart(frame, count_axis(_MARGIN * end, unit), y)
+    chart = Chart(frame, count_axis(END_MARGIN * end, unit), y)
     chart.title(canvas.name(board.short_names[curves[0].environment]))
     return chart
 

@@ -10,9 +10,9 @@ import numpy as np
 from matplotlib.figure import Figure
 
 from pz_bench.report.content.board import Environment, Leaderboard
-from pz_bench.report.content.cells import unit_name, write_share
+from pz_bench.report.content.cells import unit_name
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.chart import QUARTERS, Axis, Chart, Frame, Style
+from pz_bench.report.plots.chart import Axis, Chart, Frame, Style
 
 _MOST_TICKS = 10
 
@@ -80,10 +80,7 @@ def _draw_panel(frame: Frame, column: Environment, lines: Sequence[_Line]) -> No
     sizes = sorted({size for line in lines for size in line.simulations})
     ticks = {size: f"{size:,}" for size in sizes[:: 1 + len(sizes) // _MOST_TICKS]}
     x = Axis(sizes[0] / 1.25, sizes[-1] * 1.25, ticks, "simulations per move", is_log=True)
-    y = Axis(-4, 104, QUARTERS)
-    if column.returns or column.max_points:
-        y = y._replace(ticks={0: write_share(column, 0.0), 100: write_share(column, 1.0)})
-    chart = Chart(frame, x, y)
+    chart = Chart(frame, x, Axis(-4, 104, canvas.score_ticks(column)))
     chart.title(f"{canvas.name(column.short)}: {unit_name(column)}")
     styles = [{"marker": "o", "markersize": 3, **line.style} for line in lines]
     for line, style in zip(lines, styles, strict=True):
