@@ -33,6 +33,12 @@ def source_of(env: object) -> Source:
     return _sources[key]
 
 
+def forget_info(env: object) -> None:
+    """Drop an environment's newest ``extra``, which keeps it alive if it refers to it."""
+    if source := _sources.get(id(env)):
+        source.extra = None
+
+
 def find_source(info: Mapping[str, Any]) -> Source | None:
     """Return the record of the environment whose newest ``info`` this is, if it is in reach."""
     if (extra := info.get("extra")) is None:

@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 
 from pz_envs._actions import Actions, name_toy_game
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
-from pz_envs._info_sources import source_of
+from pz_envs._info_sources import forget_info, source_of
 from pz_envs._legacy.added_fields import added_from
 from pz_envs._purpose import add_split
 from pz_envs._rendering import as_text, render_text, warn_of_lost_observation
@@ -414,7 +414,7 @@ class TextEnv(gymnasium.Env[str, str]):
 
     def close(self) -> None:
         """Close the environment."""
-        source_of(self).extra = None  # it may refer to the environment, and would keep it alive
+        forget_info(self)
         super().close()
 
     # Search and retry.
