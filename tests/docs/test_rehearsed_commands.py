@@ -11,6 +11,7 @@ from pz_agents.algorithms import load_trainer
 from pz_agents.cli import app
 from pz_agents.commands.train_start import choose_run
 from pz_agents.data.settings import DATA_ENV
+from pz_agents.models import fetch_model
 from pz_envs.catalog import find, missing
 from pz_envs.errors import PzError
 from tests.docs.test_snippets import PAGES, ROOT, command, snippets
@@ -35,6 +36,9 @@ def run(name, words):
         else:
             with choose_run(parsed.params, print) as chosen:
                 load_trainer(chosen.settings.algorithm).check(chosen.settings)
+                if getattr(chosen.settings, "has_both_priors", False):
+                    # This trainer looks for its model after `check`, before its first step.
+                    fetch_model(chosen.settings.language.model)
                 return (
                     None if chosen.settings.env == DATA_ENV else missing(find(chosen.settings.env))
                 )
