@@ -69,7 +69,7 @@ STORED_MODULES = {f"pz_agents.{new}": f"pz_agents.{old}" for old, new in _RENAME
 """The names that these modules keep in settings, so that runs resume and cells are found."""
 
 CURRENT_MODULES = {old: new for new, old in STORED_MODULES.items()}
-"""The reverse. pz itself writes those names, so an agent is loaded by one without a warning."""
+"""Today's module by its stored name. pz writes such names, so agents load without a warning."""
 
 MODULES = {
     **CURRENT_MODULES,

@@ -68,7 +68,7 @@ def reuse_parsed_files() -> Iterator[None]:
 
 
 def parse_file(path: Path, parse: Callable[[Path, bytes], Parsed]) -> Parsed:
-    """Return what ``parse`` makes of a file's path and content."""
+    """Read a file and parse it; ``parse`` takes its path and its bytes."""
     key = path, path.read_bytes()
     if (known := _parsed.get()) is None:
         return parse(*key)
