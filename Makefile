@@ -15,8 +15,7 @@ SHELL := /bin/bash
 BIN := .venv/bin
 # The same verdict on every platform.
 MYPY := $(BIN)/mypy --platform linux
-SPINNER := bash tools/spinner.sh
-PYTEST = $(SPINNER) $(BIN)/pytest -n auto --dist worksteal -m "$(SELECTED)"
+PYTEST = $(BIN)/pytest -n auto --dist worksteal -m "$(SELECTED)"
 INSTALLED := .venv/.installed
 # The first table needs less than the tests: no Ray, no compiler runs of minutes.
 FOR_BENCH := $(if $(wildcard $(INSTALLED)),$(INSTALLED),.venv/.installed-bench)
@@ -30,11 +29,11 @@ unexport PYTHONDONTWRITEBYTECODE
 install: $(INSTALLED)
 
 $(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/pyproject.toml pz_bench/pyproject.toml
-	@$(SPINNER) bash tools/install.sh
+	@bash tools/install.sh
 	@touch $@
 
 .venv/.installed-bench: constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/pyproject.toml pz_bench/pyproject.toml
-	@$(SPINNER) bash tools/install.sh bench
+	@bash tools/install.sh bench
 	@touch $@
 
 bench: $(FOR_BENCH)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import atexit
 import collections
-import contextlib
 import enum
 import functools
 import gc
@@ -36,7 +35,6 @@ from pz_agents.commands.shared import (
     say,
 )
 from pz_agents.commands.waiting import show_wait
-from pz_agents.cpu.heap import reserve_frames
 from pz_agents.evaluation.cli import evaluate
 from pz_agents.pretraining.cli import pretrain, teach_prior
 
@@ -99,7 +97,6 @@ class _PrintableFormatter(logging.Formatter):
         return printable(f"{record.levelname.lower()}: {super().format(record)}")
 
 
-@reserve_frames
 def main() -> None:
     """Run the command line; the entry point of the ``pz-agents`` script."""
     handler = logging.StreamHandler()
@@ -225,8 +222,7 @@ def train(
 
     Settings come from presets, then --config, then the other options, then --set; the last wins.
     """
-    waiting = context.with_resource(contextlib.ExitStack())
-    waiting.enter_context(show_wait("starting: loading the libraries, and choosing the settings"))
+    show_wait("loading the libraries, and choosing the settings")
     from pz_agents.algorithms import find_trainer
     from pz_agents.commands.train_options import choose_settings, explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
@@ -245,7 +241,6 @@ def train(
     place = add_default_engine if mode is Mode.both else remove_layout
     chosen = place(chosen)
     trainer = find_trainer(chosen)
-    waiting.close()
     if why:
         say("\n".join(explain_settings(chosen, folder)))
         return
@@ -260,16 +255,15 @@ def train(
 
             for line in describe_data(chosen, evaluates=bool(chosen.eval_episodes)):
                 say(line, err=True)
-        with show_wait("checking the run"):
-            trainer.check(chosen, plays=mode in (Mode.both, Mode.explore))
+        show_wait("checking the run")
+        trainer.check(chosen, plays=mode in (Mode.both, Mode.explore))
         if mode is Mode.bench:
             _bench(chosen, folder)
         elif mode is Mode.explore:
             _explore(chosen, folder)
         else:
             if not no_plan:
-                with show_wait("planning the memory"):
-                    check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
+                check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
             typer.echo(_start_line(chosen, folder), err=True)
             is_asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
             if is_asked and _begins_anew(folder, chosen.steps):

@@ -22,7 +22,6 @@ import typer
 from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.waiting import show_wait
-from pz_agents.cpu.heap import collect_garbage_rarely, reserve_frames
 from pz_bench._legacy.cli import add_old_commands, add_old_status_keys
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
@@ -36,6 +35,8 @@ if TYPE_CHECKING:
 OK, FAILED, USAGE, INCOMPLETE, INTERRUPTED, TERMINATED = 0, 1, 2, 3, 130, 143
 
 _STATUS_LINES = 20
+_YOUNG_OBJECTS = 100_000
+"""New objects between two garbage collections; a table has a million."""
 
 app = typer.Typer(
     cls=WarningGroup,
@@ -126,17 +127,17 @@ def run(
     """
     from pz_agents.runtime._gpus import assume_gpus
 
-    with show_wait("reading the matrix"):
-        from pz_bench.commands import notes
-        from pz_bench.commands.live import LiveWriter
-        from pz_bench.commands.measuring import default_out, measure_selection
-        from pz_bench.matrix.selection import read_options
+    show_wait("reading the matrix")
+    from pz_bench.commands import notes
+    from pz_bench.commands.live import LiveWriter
+    from pz_bench.commands.measuring import default_out, measure_selection
+    from pz_bench.matrix.selection import read_options
 
-        context.with_resource(assume_gpus(gpus))
-        selection = read_options(
-            matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-            seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
-        )  # fmt: skip
+    context.with_resource(assume_gpus(gpus))
+    selection = read_options(
+        matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
+    )  # fmt: skip
     chosen = selection.matrix
     out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
     with LiveWriter(runs, chosen, out, console) as page:
@@ -329,22 +330,22 @@ def add(
     Only your row is measured, on the table's tasks and seeds. Columns whose data or engine is
     missing are left out and named; the same command adds them later.
     """
-    with show_wait("opening the table"):
-        from dataclasses import asdict
+    show_wait("opening the table")
+    from dataclasses import asdict
 
-        from pz_bench.commands import adding, notes
-        from pz_bench.commands.added_table import write_table
-        from pz_bench.commands.measuring import measure_selection
-        from pz_bench.matrix.published_table import keep_other_rows, open_table, swap_rows
-        from pz_bench.store.files import reuse_parsed_files
+    from pz_bench.commands import adding, notes
+    from pz_bench.commands.added_table import write_table
+    from pz_bench.commands.measuring import measure_selection
+    from pz_bench.matrix.published_table import keep_other_rows, open_table, swap_rows
+    from pz_bench.store.files import reuse_parsed_files
 
-        context.with_resource(reuse_parsed_files())  # each step reads all published cells
-        agent, model = adding.read_player(agent, model)
-        suite = open_table(table, runs, replaces=runs == options.PUBLISHED_RUNS)
-        row = adding.choose_row(
-            runs, suite, agent, model, warn, name=label, envs=env or (), seeds=seeds,
-            overrides=set_ or (), prices=price, max_usd=max_usd,
-        )  # fmt: skip
+    context.with_resource(reuse_parsed_files())  # each step reads all published cells
+    agent, model = adding.read_player(agent, model)
+    suite = open_table(table, runs, replaces=runs == options.PUBLISHED_RUNS)
+    row = adding.choose_row(
+        runs, suite, agent, model, warn, name=label, envs=env or (), seeds=seeds,
+        overrides=set_ or (), prices=price, max_usd=max_usd,
+    )  # fmt: skip
     if only_plan:
         _print_plan(row.selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json)
         return
@@ -621,11 +622,12 @@ def init_agent(
 add_old_commands(app)
 
 
-@reserve_frames
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line; returns the exit code."""
     words = list(map(follow_run_name, sys.argv[1:] if arguments is None else arguments))
-    atexit.register(gc.freeze)  # else Python looks through all modules for garbage as it ends
+    if arguments is None:  # else the process is the caller's
+        gc.set_threshold(_YOUNG_OBJECTS)
+        atexit.register(gc.freeze)  # else Python searches all modules for garbage as it ends
     terminated = False
 
     def terminate(number: int, frame: FrameType | None) -> None:
@@ -635,8 +637,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     before = signal.signal(signal.SIGTERM, terminate)
     try:
-        with collect_garbage_rarely():  # a table has a million objects
-            app(args=name_the_matrix(words), prog_name="pz-bench")
+        app(args=name_the_matrix(words), prog_name="pz-bench")
     except SystemExit as end:
         if end.code == INTERRUPTED:
             say("interrupted; the same command goes on from here", err=True)
@@ -689,10 +690,8 @@ def _publish(
         problems = report.differences(runs, names, out)
     elif not problems:
         for name in names:
-            with (
-                show_wait("writing the table and its plots"),
-                hold_suite(runs, name, read_only=True),
-            ):
+            show_wait("writing the table and its plots")
+            with hold_suite(runs, name, read_only=True):
                 board = report.load(runs, name)
                 files = [str(path) for path in report.write(board, out)]
             warn(report.list_missing_letters(board))

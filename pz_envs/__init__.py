@@ -6,7 +6,7 @@ nothing and loads no engine.
 """
 
 from pz_envs import _legacy
-from pz_envs.imports import age_objects, pause_gc
+from pz_envs.imports import pause_gc
 
 with pause_gc():
     _legacy.forward_old_names()
@@ -16,7 +16,6 @@ with pause_gc():
     from pz_envs.textenv import INFO_KEYS, Info, Outcome, Snapshot, TextEnv, TextSpace, text_env
 
     register_all()
-    age_objects()
 
 __all__ = [
     "INFO_KEYS",

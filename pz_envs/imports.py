@@ -31,13 +31,3 @@ def pause_gc() -> Iterator[None]:
     finally:
         if collects:
             gc.enable()
-
-
-def age_objects() -> None:
-    """Move all objects to the oldest generation, at which only full collections look.
-
-    Nothing happens in a program that has frozen objects, since those would be released.
-    """
-    if not gc.get_freeze_count():
-        gc.freeze()
-        gc.unfreeze()

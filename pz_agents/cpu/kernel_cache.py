@@ -21,7 +21,6 @@ from types import ModuleType
 from typing import Any, TypeVar, cast
 
 from pz_agents.cpu.compiling import note_compilation
-from pz_agents.cpu.heap import reserve_frames
 from pz_envs.datasets import download_root
 from pz_envs.errors import require
 from pz_envs.files import locked
@@ -64,7 +63,6 @@ def compile_kernel(
     return decorate
 
 
-@reserve_frames
 def _compile_alone(kernel: Any, lock: Path, is_helper: bool, signature: Any) -> Any:
     """Compile or load a kernel while no other process does."""
     if is_helper:

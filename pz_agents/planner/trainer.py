@@ -16,7 +16,6 @@ from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.trainer import ActingTrainer
-from pz_agents.cpu.heap import collect_garbage_rarely, keep_freed_memory
 from pz_agents.planner.actor import PlannerActor, Play
 from pz_agents.planner.agent import PlannerAgent
 from pz_agents.planner.checks import check_environment
@@ -62,7 +61,6 @@ class PlannerTrainer(ActingTrainer):
 
     def __init__(self, settings: PlannerSettings, folder: Path, resumed: Path | None) -> None:
         torch.set_num_threads(settings.threads)
-        keep_freed_memory()
         self.policy = Policy(settings, self.text_prior)
         if resumed:
             self.policy.load(resumed / "policy")
@@ -91,7 +89,6 @@ class PlannerTrainer(ActingTrainer):
         """Return the agent that plays what was learned, from a run's or a policy's folder."""
         return PlannerAgent(folder=str(folder), **kwargs)
 
-    @collect_garbage_rarely()
     def collect(self, step: int) -> None:
         """Play the step's episodes."""
         for actor in self._collecting:
@@ -145,7 +142,6 @@ class PlannerTrainer(ActingTrainer):
         settings = self.settings
         return PlannerActor(self.policy, texts, settings, slots=settings.slots, explore=explore)
 
-    @collect_garbage_rarely()
     def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         settings, policy = self.settings, self.policy
         finished = [play for actor in self._collecting for play in actor.finished]

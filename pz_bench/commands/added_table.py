@@ -56,14 +56,15 @@ def write_table(
         if not details and (written := _read_note(note, inputs)):
             show_tests(written.lines)
             return written
-        with show_wait("testing the row"):
-            if problems := store.verify(runs):
-                return Written(problems=problems)
-            results = store.load_suite(runs, suite)
-            lines = adding.compare_row(results, row)
+        show_wait("testing the row")
+        if problems := store.verify(runs):
+            return Written(problems=problems)
+        results = store.load_suite(runs, suite)
+        lines = adding.compare_row(results, row)
         show_tests(lines)
         plots = runs / SHARED / f"{suite}.plots"
-        with show_wait("writing the table and its plots"), reuse_drawings(plots, version):
+        show_wait("writing the table and its plots")
+        with reuse_drawings(plots, version):
             board = report.build_suite(runs, suite, results)
             paths = report.write(board, out)
         if lines:

@@ -62,24 +62,22 @@ def measure_selection(
     close_abandoned_records(runs)
     selection.fetch_data()
     warn(list(fetch_prompts(matrix)))
-    with show_wait("choosing the settings"):
-        warn(notes.list_left_out(selection, has_fetched=True))
-        specs, others = selection.split_cells()
-        warn(notes.list_added(selection))
-        warn(selection.list_unused(specs))
-        warn(api_notes.list_prices(matrix, [*specs, *others]))
+    show_wait("planning the cells")
+    warn(notes.list_left_out(selection, has_fetched=True))
+    specs, others = selection.split_cells()
+    warn(notes.list_added(selection))
+    warn(selection.list_unused(specs))
+    warn(api_notes.list_prices(matrix, [*specs, *others]))
     fetch_hashed_weights(specs)
-    with show_wait("looking for finished cells"):
-        cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
-        warn(list_missing_data(selection, cells))
-        # Limits are those of the whole matrix, whichever part of it runs.
-        limited = matrix.limits.model_dump(exclude_none=True)
-        counted = [*cells, *runner.plan(runs, others if limited else ())]
+    cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
+    warn(list_missing_data(selection, cells))
+    # Limits are those of the whole matrix, whichever part of it runs.
+    limited = matrix.limits.model_dump(exclude_none=True)
+    counted = [*cells, *runner.plan(runs, others if limited else ())]
     pending = runner.first_owed(cells, None)
     commits = list_commits({model for job in pending for model in list_models(job.spec)})
     with keep_commits(commits), _open_node(ray, gpus, pending) as (node, cores, runtime):
-        with show_wait("planning the memory"):
-            fit_jobs(cells, node.machine)
+        fit_jobs(cells, node.machine)
         wanted = [job.spec for job in runner.first_owed(cells, limit)]
         refuse_jobs(cells, fetch_models(wanted, weights=True))
         owed = runner.first_owed(cells, limit)
@@ -124,7 +122,7 @@ def _list_in_suite(
     """List the cells in their suite. A renewed one that is not begun gets its old result back."""
 
     def write(jobs: Sequence[Job]) -> None:
-        with show_wait("listing the cells"), hold_suite(runs, selection.matrix.name):
+        with hold_suite(runs, selection.matrix.name):
             update_suite(
                 runs, selection.matrix, jobs, others, by_hand=selection.by_hand,
                 reference=selection.reference, absent=notes.describe_absent(selection.matrix),

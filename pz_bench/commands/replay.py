@@ -48,7 +48,6 @@ def find_run(runs: Path, reference: str) -> Path | None:
     return Path(name).expanduser()
 
 
-@show_wait("playing held-out episodes")
 def play(
     reference: str,
     episodes: int,
@@ -79,6 +78,7 @@ def play(
     Raises:
         ConfigError: the run cannot play so.
     """
+    show_wait("playing held-out episodes")
     name, number = _split(reference)
     run = os.path.abspath(os.path.expanduser(name))
     if agent and env is None:

@@ -25,7 +25,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents.cpu.heap import reserve_frames
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
@@ -487,7 +486,6 @@ def _take_next_cell(connection: Any) -> tuple[str, bool]:
     return folder, stays
 
 
-@reserve_frames
 def run(connection: object, folder: str, stays: bool = False) -> int:
     """Measure the cell in ``folder``, and with ``stays`` the next one; returns the exit code."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")

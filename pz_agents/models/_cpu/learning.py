@@ -18,7 +18,6 @@ from torch import Tensor
 from torch.autograd.graph import saved_tensors_hooks
 from torch.nn.functional import linear, silu
 
-from pz_agents.cpu.heap import keep_freed_memory
 from pz_agents.cpu.integer_products import LinearWithGradient, VocabularyHead, to_array
 from pz_agents.cpu.vectors import LANES
 from pz_agents.models._cpu import (
@@ -45,7 +44,6 @@ class CompiledPass:
     """
 
     def __init__(self, network: Any, *, integers: bool) -> None:
-        keep_freed_memory()
         self._network = network
         self._integers = integers and uses_integers(network)
 

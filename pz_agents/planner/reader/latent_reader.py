@@ -17,7 +17,6 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents._legacy.planner_tokens import TOKENIZER_OF_0_4
-from pz_agents.cpu.heap import keep_freed_memory
 from pz_agents.planner.reader import vocabulary
 from pz_agents.planner.reader.encoding import encode
 from pz_agents.planner.reader.kernels import Ints
@@ -90,7 +89,6 @@ class ReadingWorldModel(WorldModel):
 
 def make_world_model(settings: NetworkSettings) -> tuple[WorldModel, Texts]:
     """Return a fresh world model with the reader, and what numbers the texts that it reads."""
-    keep_freed_memory()
     return ReadingWorldModel(settings), TokenTexts(settings.buckets)
 
 
