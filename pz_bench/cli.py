@@ -29,7 +29,6 @@ from pz_bench.commands.options import examples
 from pz_bench.commands.printing import open_console, print_json, say, warn
 
 if TYPE_CHECKING:
-    from pz_bench.matrix.selection import Selection
     from pz_bench.runner.job import Job
 
 OK, FAILED, USAGE, INCOMPLETE, INTERRUPTED, TERMINATED = 0, 1, 2, 3, 130, 143
@@ -131,6 +130,7 @@ def run(
     from pz_bench.commands import notes
     from pz_bench.commands.live import LiveWriter
     from pz_bench.commands.measuring import default_out, measure_selection
+    from pz_bench.commands.publishing import publish
     from pz_bench.matrix.selection import read_options
 
     context.with_resource(assume_gpus(gpus))
@@ -145,7 +145,7 @@ def run(
             selection, runs, console, warn, workers=jobs, ray=ray, gpus=gpus, limit=limit,
             retry_failed=retry_failed, fresh=fresh or (), gpu_price=gpu_price, page=page,
         )  # fmt: skip
-        problems, written = _publish(runs, [chosen.name], out, show=not as_json, details=details)
+        problems, written = publish(runs, [chosen.name], out, show=not as_json, details=details)
     warn(notes.list_stale(cells))
     warn(notes.list_problems(runs, cells))
     if as_json:
@@ -206,6 +206,7 @@ def plan(
     With --rehearse, exit status 2 means that a problem was found.
     """
     from pz_agents.runtime._gpus import assume_gpus
+    from pz_bench.commands.planning import print_plan
     from pz_bench.matrix.selection import read_options
 
     context.with_resource(assume_gpus(gpus))
@@ -213,69 +214,10 @@ def plan(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
         seeds=seeds, overrides=set_, suite=suite, prices=price, runs=runs,
     )  # fmt: skip
-    _print_plan(
+    print_plan(
         selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json, gpus=gpus,
         gpu_price=gpu_price, rehearse=rehearse, tokenizer=tokenizer,
     )  # fmt: skip
-
-
-def _print_plan(
-    selection: Selection,
-    runs: Path,
-    *,
-    retry_failed: bool,
-    fresh: Sequence[str] | None,
-    as_json: bool,
-    gpus: str | None = None,
-    gpu_price: float = options.GPU_PRICE,
-    rehearse: bool = False,
-    tokenizer: str | None = None,
-) -> None:
-    from pz_agents.learner.memory import Machine
-    from pz_agents.llm_rl.rehearsal_report import check_rehearsals
-    from pz_bench import store
-    from pz_bench.cell.outputs import restore_notes
-    from pz_bench.commands import api_notes, data_notes, notes
-    from pz_bench.matrix.protocols import fetch_prompts
-    from pz_bench.runner import plan_table
-    from pz_bench.runner.node import USUAL, Node, find_node, fit_jobs
-    from pz_bench.runner.prompt_sizes import measure_prompts
-
-    chosen = selection.matrix
-    store._refuse_newer_files(runs)
-    restore_notes(runs)
-    warn(fetch_prompts(chosen))
-    warn(notes.list_left_out(selection, has_fetched=False))
-    warn(notes.list_added(selection))
-    specs, others = selection.split_cells()
-    warn(selection.list_unused(specs))
-    warn(api_notes.list_prices(chosen, [*specs, *others]))
-    cells = selection.plan_jobs(runs, specs, retry_failed, fresh or ())
-    warn(data_notes.list_missing_data(selection, cells))
-    found = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
-    node = found if found.devices else Node.of(USUAL)
-    if rehearse := rehearse or tokenizer is not None:
-        from pz_bench.runner.rehearsal import describe_jobs, rehearse_jobs
-
-        rehearse_jobs(cells, node.machine, tokenizer, lambda env: warn([f"rehearsing {env}"]))
-    measure_prompts(cells)
-    fit_jobs(cells, node.machine)
-    lines = plan_table.lines(cells, node, chosen.prices)
-    if as_json:
-        print_json(plan_table.as_data(lines, gpu_price))
-    else:
-        if not found.devices and any(cell.need.gpus for cell in cells):
-            say(
-                f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "
-                "on the CPU and take far longer: run one seed, and the plan has its time"
-            )
-        say(plan_table.to_text(lines, gpu_price, node, runs))
-        warn(notes.list_warnings(cells))
-        warn(notes.list_stale(cells))
-        warn(notes.list_problems(runs, cells))
-        if rehearse:
-            say(describe_jobs(cells))
-    check_rehearsals([cell.rehearsal for cell in cells if cell.rehearsal])
 
 
 @app.command(
@@ -336,6 +278,7 @@ def add(
     from pz_bench.commands import adding, notes
     from pz_bench.commands.added_table import write_table
     from pz_bench.commands.measuring import measure_selection
+    from pz_bench.commands.planning import print_plan
     from pz_bench.matrix.published_table import keep_other_rows, open_table, swap_rows
     from pz_bench.store.files import reuse_parsed_files
 
@@ -347,7 +290,7 @@ def add(
         overrides=set_ or (), prices=price, max_usd=max_usd,
     )  # fmt: skip
     if only_plan:
-        _print_plan(row.selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json)
+        print_plan(row.selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json)
         return
     out, console = out or runs / options.OUT, open_console(err=as_json)
     if row.aside:
@@ -454,6 +397,7 @@ def report(
 ) -> None:
     """Write the leaderboards again; nothing is measured."""
     from pz_bench import store
+    from pz_bench.commands.publishing import publish
     from pz_envs.errors import ConfigError
 
     names = store.suite_names(runs) if suite is None else (suite,)
@@ -462,7 +406,7 @@ def report(
     if out is None:  # where `run` wrote them
         out = runs / options.OUT
         out = out if any((out / f"{name}.json").exists() for name in names) else options.OUT
-    problems, written = _publish(runs, names, out, show=not as_json, check=check, details=details)
+    problems, written = publish(runs, names, out, show=not as_json, check=check, details=details)
     if as_json:
         print_json({"suites": names, "written": written, "problems": problems})
     if problems:
@@ -665,42 +609,6 @@ def name_the_matrix(words: Sequence[str]) -> list[str]:
         if word in ("--matrix", "-m") and following.startswith("-"):
             named.append("starter")
     return named
-
-
-def _publish(
-    runs: Path,
-    names: Sequence[str],
-    out: Path,
-    *,
-    show: bool,
-    check: bool = False,
-    details: bool = False,
-) -> tuple[list[str], list[str]]:
-    """Write and print leaderboards, or only compare them with what is written.
-
-    Returns:
-        What is wrong, which is printed too, and the files that were written.
-    """
-    from pz_bench import report, store
-    from pz_bench.store.sharing import hold_suite
-
-    problems = store.verify(runs)
-    written: list[str] = []
-    if check and not problems:
-        problems = report.differences(runs, names, out)
-    elif not problems:
-        for name in names:
-            show_wait("writing the table and its plots")
-            with hold_suite(runs, name, read_only=True):
-                board = report.load(runs, name)
-                files = [str(path) for path in report.write(board, out)]
-            warn(report.list_missing_letters(board))
-            if show:
-                open_console().print(report.render_terminal(board, details=details))
-                say(f"open: {out / f'{name}.html'}")
-            written += files
-    warn(problems)
-    return problems, written
 
 
 def _exit_code(cells: Sequence[Job]) -> int:

@@ -35,7 +35,8 @@ RUNS, GAME = Path("runs"), "pz/NumberLine-v0"
 TRIES = int(os.environ.get("PZ_TEST_STORE_TRIES", 1))
 WITHOUT_TABLES = """import sys
 from pz_bench import cli
-cli._publish = lambda *args, **kwargs: ([], [])
+from pz_bench.commands import publishing
+publishing.publish = lambda *args, **kwargs: ([], [])
 sys.exit(cli.main(sys.argv[1:]))"""
 
 

@@ -27,7 +27,7 @@ RUNS, GAME, API = Path("runs"), "pz/NumberLine-v0", "openai:m@http://127.0.0.1:9
 def in_process(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(runner.Launcher, "__call__", InProcess)
-    monkeypatch.setattr("pz_bench.cli._publish", lambda *args, **kwargs: ([], []))
+    monkeypatch.setattr("pz_bench.commands.publishing.publish", lambda *args, **kwargs: ([], []))
 
 
 def run(model, *words, agent="zeroshot", seeds="0"):
