@@ -10,7 +10,6 @@ import numpy as np
 
 from pz_bench.report.content.curves import PLAYED, Training
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.chart import END_MARGIN, Chart, count_axis, value_axis
 from pz_bench.report.plots.curves import smooth
 from pz_bench.report.plots.fonts import choose_fonts
 
@@ -27,7 +26,6 @@ _PANELS = {
 }
 _BLOCKS = "▁▂▃▄▅▆▇█"
 _COLUMNS = 40
-_STYLES = ({"color": "C0", "linestyle": "solid"}, {"color": "C1", "linestyle": "dashed"})
 
 Points = list[tuple[float, float]]
 
@@ -88,17 +86,19 @@ def describe_panel(panel: Panel) -> Iterator[str]:
 def draw_panels(panels: Sequence[Panel], labels: Sequence[str]) -> bytes:
     """Return the panels as a PNG. Thin lines are the steps, and thick ones their moving average."""
     with canvas.style("runs", choose_fonts("".join(labels)).families):
-        figure, frames = canvas.line_sheet([labels] * len(panels))
-        for frame, panel in zip(frames, panels, strict=True):
-            xs, ys = np.transpose([point for curve in panel.points.values() for point in curve])
-            low, high = min(ys.min(), 0.0), max(ys.max(), 0.0)
-            room = 0.05 * (high - low or 1.0)
-            x_axis = count_axis(END_MARGIN * xs.max(), panel.axis)
-            chart = Chart(frame, x_axis, value_axis(low - room, high + room))
-            chart.title(panel.title)
-            for curve, style in zip(panel.points.values(), _STYLES, strict=False):
+        figure, grid = canvas.line_sheet([labels] * len(panels))
+        for axes, panel in zip(grid, panels, strict=True):
+            lines = []
+            for number, curve in enumerate(panel.points.values()):
                 at, values = [x for x, _ in curve], [y for _, y in curve]
-                chart.line(at, values, color=style["color"], linewidth=0.7, alpha=0.4)
-                chart.line(at, smooth(values), marker="o" * (len(at) < 8), ms=3, **style)
-            canvas.legend(chart, _STYLES[: len(labels)], labels)
+                style = {"color": f"C{number}", "linestyle": ("solid", "dashed")[number]}
+                axes.plot(at, values, color=style["color"], linewidth=0.7, alpha=0.4)
+                lines += axes.plot(at, smooth(values), marker="o" * (len(at) < 8), ms=3, **style)
+            axes.update_datalim([(0, 0)])
+            axes.autoscale_view()
+            axes.set_xlim(left=0)
+            canvas.set_curve_ticks(axes)
+            axes.set_xlabel(panel.axis)
+            canvas.finish(axes, panel.title, grid="both")
+            canvas.legend(axes, lines, labels)
         return canvas.png(figure)

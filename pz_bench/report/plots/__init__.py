@@ -13,16 +13,17 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from matplotlib.figure import Figure
+from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
 from pz_bench.report.content.cells import metric_name, points_text, unit_name, write_share
 from pz_bench.report.content.headline import headline_columns
 from pz_bench.report.drawings import draw_once
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.canvas import MOST_PANELS, MOST_ROWS, Panel, Plot, colours
-from pz_bench.report.plots.chart import INK, QUARTERS, Axis, Chart, Frame, Style
+from pz_bench.report.plots.canvas import INK, MOST_PANELS, MOST_ROWS, Panel, Plot, colours, finish
 from pz_bench.report.plots.curves import (
     evaluated_environments,
     evaluation_figure,
@@ -159,13 +160,6 @@ class _Bar:
     tokens: float = 0.0
     text: str = ""
 
-    @property
-    def interval(self) -> tuple[float, float]:
-        """The interval's ends in percent; the value itself where there is none."""
-        low = self.value if self.low is None else min(self.low, self.value)
-        high = self.value if self.high is None else max(self.high, self.value)
-        return 100 * low, 100 * high
-
 
 def _bars(board: Leaderboard, group: Group) -> list[_Bar]:
     """Return the bars of a panel, longest first."""
@@ -213,9 +207,9 @@ def _bars_figure(board: Leaderboard, groups: Sequence[Group]) -> Figure:
     left = 0.15 + canvas.text_width([board.row_names[bar.label] for bars in panels for bar in bars])
     height = 0.8 + _BAR_LINE * max(map(len, panels))
     columns = min(len(groups), 2 if len(groups) <= 4 else 3)
-    figure, frames = canvas.sheet(len(groups), columns, height, left=left, right=0.12, bottom=0.4)
-    for frame, group in zip(frames, groups, strict=True):
-        _draw_bars(frame, board, group)
+    figure, grid = canvas.sheet(len(groups), columns, height, left=left, right=0.12, bottom=0.4)
+    for axes, group in zip(grid, groups, strict=True):
+        _draw_bars(axes, board, group)
     return figure
 
 
@@ -228,68 +222,88 @@ def _title(board: Leaderboard, group: Group) -> str:
     return f"{canvas.name(group.short)}: {unit_name(group)}"
 
 
-def _draw_bars(frame: Frame, board: Leaderboard, group: Group) -> None:
+def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     every = _bars(board, group)
     bars = _best(every)
-    ticks = canvas.score_ticks(group) if isinstance(group, Environment) else QUARTERS
-    names = map(canvas.name, canvas.row_names(board, [bar.label for bar in bars]))
-    # Every panel has room for the longest list, so that all bars are equally thick.
-    rows = Axis(frame.box.height / _BAR_LINE - 0.55, -0.55, dict(enumerate(names)))
-    chart = Chart(frame, Axis(0, 122, ticks), rows, grid="x")
-    chart.title(_title(board, group))
     ink = colours(board)
+    lines, values = range(len(bars)), [100 * bar.value for bar in bars]
+    drawn = axes.barh(lines, values, height=0.62, linewidth=0.8)
+    for bar, patch in zip(bars, drawn, strict=True):
+        patch.set_edgecolor(ink[bar.label])
+        patch.set_facecolor(ink[bar.label] if bar.ranked else "none")
+        patch.set_hatch(None if bar.ranked else "////")
+    axes.errorbar(
+        values, lines, xerr=_sides(bars), fmt="none", ecolor=INK, elinewidth=1.1, capsize=2.5
+    )
     for line, bar in enumerate(bars):
-        colour, top, bottom = ink[bar.label], [line - 0.31] * 2, [line + 0.31] * 2
-        inside = {"facecolor": colour} if bar.ranked else {"facecolor": "none", "hatch": "////"}
-        chart.fill([0, max(100 * bar.value, 0)], top, bottom, edgecolor=colour, lw=0.8, **inside)
-        chart.annotate(max(bar.interval[1], 0), line, bar.text)
-    intervals = [(bar.interval, (line, line)) for line, bar in enumerate(bars)]
-    chart.lines(intervals, color=INK, linewidth=1.1, marker="|", markersize=5)
+        end = 100 * max(0.0, bar.value if bar.high is None else bar.high)
+        axes.annotate(bar.text, (end, line), (5, 0), textcoords="offset points", va="center")
+    axes.set_yticks(lines, [canvas.name(board.row_names[bar.label]) for bar in bars])
+    # Every panel has room for the longest list, so that all bars are equally thick.
+    room = axes.get_position().height * axes.figure.get_size_inches()[1] / _BAR_LINE
+    axes.set_ylim(room - 0.55, -0.55)
+    axes.set_xlim(0, 122)
+    canvas.set_score_ticks(axes.xaxis, group if isinstance(group, Environment) else None)
     if len(bars) < len(every):
         text = f"the best {len(bars)} of {len(every)}; all are in the table"
-        frame.write(frame.box.x1, frame.box.y0 - 0.3, text, "right", size=8)
+        axes.set_xlabel(text, loc="right", fontsize=8, labelpad=2)
+    finish(axes, _title(board, group), grid="x")
 
 
 def _cost_figure(board: Leaderboard, environments: Sequence[Environment]) -> Figure:
     """Return a figure with a panel of score against sampled tokens for each environment."""
     panels = [_best(_bars(board, environment)) for environment in environments]
-    figure, frames = canvas.line_sheet(
+    figure, grid = canvas.line_sheet(
         [[board.row_names[bar.label] for bar in bars] for bars in panels]
     )
-    for frame, environment, bars in zip(frames, environments, panels, strict=True):
-        tokens = [bar.tokens for bar in bars if bar.tokens > 0]
-        low, high = min(tokens) / 2.2, max(tokens) * 2.2
-        ticks = {tick: amount(tick) for tick in _ticks(low, high)}
+    for axes, environment, bars in zip(grid, environments, panels, strict=True):
+        _draw_cost(axes, board, bars)
         unit = "% of its range" if environment.returns or environment.max_points else "%"
-        x = Axis(low, high, ticks, "sampled tokens per episode", is_log=True)
-        y = Axis(-4, 104, QUARTERS, f"{metric_name(environment).lower()}, {unit}")
-        chart = Chart(frame, x, y, grid="y")
-        chart.title(canvas.name(environment.short))
-        _draw_cost(chart, board, bars)
+        axes.set_ylabel(f"{metric_name(environment).lower()}, {unit}")
+        finish(axes, canvas.name(environment.short), grid="y")
     return figure
 
 
-def _draw_cost(chart: Chart, board: Leaderboard, bars: Sequence[_Bar]) -> None:
+def _draw_cost(axes: Any, board: Leaderboard, bars: Sequence[_Bar]) -> None:
     """Draw a point for each row that samples tokens, and a level line for each other row."""
     labels = [bar.label for bar in bars]
-    styles, uses = canvas.line_styles(board, labels), Counter[str]()
-    keys: list[Style] = []
+    styles, uses, handles = canvas.line_styles(board, labels), Counter[str](), []
     for bar in bars:
         colour, height = styles[bar.label]["color"], 100 * bar.value
         if bar.tokens == 0:
-            chart.level(height, **styles[bar.label])
-            keys.append(styles[bar.label])
+            handles.append(axes.axhline(height, **styles[bar.label]))
             continue
-        point = {
-            "color": colour,
-            "marker": _MARKERS[uses[colour] % len(_MARKERS)],
-            "markerfacecolor": colour if bar.ranked else "none",
-        }
-        low, high = bar.interval
-        chart.line([bar.tokens] * 3, [low, height, high], markevery=[1], linewidth=1.2, **point)
-        keys.append(point | {"linestyle": "none"})
+        point = axes.errorbar(
+            bar.tokens,
+            height,
+            yerr=_sides([bar]),
+            linestyle="none",
+            elinewidth=1.2,
+            marker=_MARKERS[uses[colour] % len(_MARKERS)],
+            color=colour,
+            markerfacecolor=colour if bar.ranked else "none",
+        )
+        handles.append(point.lines[0])
         uses[colour] += 1
-    canvas.legend(chart, keys, canvas.row_names(board, labels))
+    tokens = [bar.tokens for bar in bars if bar.tokens > 0]
+    low, high = min(tokens) / 2.2, max(tokens) * 2.2
+    axes.set_xscale("log")
+    axes.set_xlim(low, high)
+    axes.set_ylim(-4, 104)
+    axes.xaxis.set_major_locator(FixedLocator(_ticks(low, high)))
+    axes.xaxis.set_minor_locator(NullLocator())
+    axes.xaxis.set_major_formatter(FuncFormatter(lambda number, _: amount(number)))
+    axes.yaxis.set_major_locator(FixedLocator([0, 25, 50, 75, 100]))
+    axes.set_xlabel("sampled tokens per episode")
+    canvas.legend(axes, handles, canvas.row_names(board, labels))
+
+
+def _sides(bars: Sequence[_Bar]) -> list[list[float]]:
+    """Return how far the intervals reach down and up, in percent; 0 where there is none."""
+    return [
+        [0.0 if bar.low is None else 100 * max(0.0, bar.value - bar.low) for bar in bars],
+        [0.0 if bar.high is None else 100 * max(0.0, bar.high - bar.value) for bar in bars],
+    ]
 
 
 def _profiled(board: Leaderboard) -> list[Row]:
@@ -307,16 +321,20 @@ def _profile_title(rows: Sequence[Row]) -> str:
 def _profile_figure(board: Leaderboard) -> Figure:
     rows = _profiled(board)
     labels = [row.label for row in rows]
-    figure, (frame,) = canvas.line_sheet([canvas.row_names(board, labels)])
-    x = Axis(0, 100, QUARTERS, "score, percent")
-    chart = Chart(frame, x, Axis(-2, 102, QUARTERS, "runs above it, percent"))
-    chart.title(_profile_title(rows))
-    styles = canvas.line_styles(board, labels)
+    figure, (axes,) = canvas.line_sheet([canvas.row_names(board, labels)])
+    styles, lines = canvas.line_styles(board, labels), []
     thresholds = [100 * threshold for threshold in board.thresholds]
     for row in rows:
         shares = [100 * share for share in row.profile or ()]
-        chart.line(thresholds, shares, drawstyle="steps-post", **styles[row.label])
-    canvas.legend(chart, [styles[label] for label in labels], canvas.row_names(board, labels))
+        lines += axes.step(thresholds, shares, where="post", **styles[row.label])
+    axes.set_xlim(0, 100)
+    axes.set_ylim(-2, 102)
+    for axis in (axes.xaxis, axes.yaxis):
+        axis.set_major_locator(FixedLocator([0, 25, 50, 75, 100]))
+    axes.set_xlabel("score, percent")
+    axes.set_ylabel("runs above it, percent")
+    finish(axes, _profile_title(rows), grid="both")
+    canvas.legend(axes, lines, canvas.row_names(board, labels))
     return figure
 
 

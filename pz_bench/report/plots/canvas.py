@@ -14,21 +14,20 @@ import re
 import warnings
 import zlib
 from collections import Counter
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import matplotlib
-from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
-from matplotlib.transforms import Bbox
-from PIL import Image
+from matplotlib.patheffects import Normal
+from matplotlib.text import Text
+from matplotlib.ticker import EngFormatter, MaxNLocator
 from rich.cells import cell_len
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
 from pz_bench.report.content.cells import write_share
 from pz_bench.report.drawings import draw_once
-from pz_bench.report.plots.chart import INK, LEGEND_LINE, LETTER, QUARTERS, Chart, Frame, Style
 from pz_bench.report.plots.fonts import FAMILY, Fonts, choose_fonts
 from pz_envs._terminal import printable
 
@@ -38,6 +37,8 @@ MOST_ROWS = 12
 MOST_PANELS = 12
 """Environments that have plots; the tables hold all."""
 
+INK = "#1f2933"
+RULE = "#8a94a0"
 WIDTH = 4.6
 HEIGHT = 2.6
 
@@ -64,10 +65,10 @@ _COLOURS = {
 }
 _REFERENCES = {"random": "#a7afb8", "expert": "#6b7580"}
 _DASHES = ("solid", (0, (5, 2)), (0, (1.5, 1.5)), (0, (6, 2, 1.5, 2)))
+_ROUND_STEPS = (1, 2, 2.5, 5, 10)
 _LONGEST_NAME = 44
-_DPI = 120
-_COMPRESSION = 3
-"""zlib's level. Its default, 6, takes much longer and saves little."""
+_LETTER = 0.063
+"""Inches that a letter of a name takes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,20 +114,13 @@ def name(text: str, longest: int = _LONGEST_NAME) -> str:
 
 def text_width(names: Sequence[str]) -> float:
     """Return the inches that the longest of the names takes."""
-    return LETTER * max(cell_len(name(text)) for text in names)
+    return _LETTER * max(cell_len(name(text)) for text in names)
 
 
 def row_names(board: Leaderboard, labels: Sequence[str]) -> list[str]:
     """Return the short name of each label; what is no row's label stays."""
     names = board.row_names
     return [names.get(label, label) for label in labels]
-
-
-def score_ticks(column: Environment) -> Mapping[int, str]:
-    """Return the ticks of a column's scores, by their place in percent."""
-    if column.returns or column.max_points:
-        return {0: write_share(column, 0.0), 100: write_share(column, 1.0)}
-    return QUARTERS
 
 
 def fonts_of(board: Leaderboard) -> Fonts:
@@ -167,48 +161,104 @@ def line_styles(
 
 def sheet(
     panels: int, columns: int, height: float, *, left: float, right: float, bottom: float
-) -> tuple[Figure, list[Frame]]:
-    """Return a figure with frames of one size; margins are in inches."""
+) -> tuple[Figure, list[Any]]:
+    """Return a figure with axes of one size, placed without a layout engine; margins in inches."""
     lines = math.ceil(panels / columns)
-    figure = Figure(figsize=(WIDTH * columns, height * lines), facecolor="white")
-    frames = []
-    for panel in range(panels):
-        x, y = panel % columns * WIDTH, (lines - 1 - panel // columns) * height
-        box = Bbox.from_extents(x + left, y + bottom, x + WIDTH - right, y + height - 0.36)
-        frames.append(Frame(figure, box, title_left=x + 0.1))
-    return figure, frames
+    wide, high = WIDTH * columns, height * lines
+    figure = Figure(figsize=(wide, high), facecolor="white")
+    size = ((WIDTH - left - right) / wide, (height - bottom - 0.36) / high)
+    corners = (
+        (
+            (panel % columns * WIDTH + left) / wide,
+            ((lines - 1 - panel // columns) * height + bottom) / high,
+        )
+        for panel in range(panels)
+    )
+    return figure, [figure.add_axes((*corner, *size)) for corner in corners]
 
 
-def small_sheet(panels: int, title: str) -> tuple[Figure, list[Frame]]:
-    """Return a figure with a title and many small frames, in lines that are about equally full."""
+def small_sheet(panels: int, title: str) -> tuple[Figure, list[Any]]:
+    """Return a figure with a title and many small axes, in lines that are about equally full."""
     lines = math.ceil(panels / 5)
     columns = math.ceil(panels / lines)
     wide, high = 2 * WIDTH, 1.5 * lines + 0.35
     figure = Figure(figsize=(wide, high), facecolor="white")
+    figure.text(0.1 / wide, 1 - 0.22 / high, title, fontsize=9.5, fontweight="bold")
     width = (wide - 0.15) / columns
-    frames = []
-    for panel in range(panels):
-        x, y = panel % columns * width + 0.45, (lines - 1 - panel // columns) * 1.5 + 0.27
-        frames.append(Frame(figure, Bbox.from_bounds(x, y, width - 0.42, 0.97), title_left=x))
-    frames[0].write(0.1, high - 0.22, title, size=9.5, weight="bold")
-    return figure, frames
+    corners = (
+        (
+            (panel % columns * width + 0.45) / wide,
+            ((lines - 1 - panel // columns) * 1.5 + 0.27) / high,
+        )
+        for panel in range(panels)
+    )
+    size = ((width - 0.42) / wide, 0.97 / high)
+    grid = [figure.add_axes((*corner, *size)) for corner in corners]
+    for axes in grid:
+        skip_axis_labels(axes)
+    return figure, grid
+
+
+def skip_axis_labels(axes: Any) -> None:
+    """Fix the places of empty axis labels, which matplotlib finds by measuring every tick."""
+    axes.xaxis.set_label_coords(0.5, 0.0)
+    axes.yaxis.set_label_coords(0.0, 0.5)
 
 
 def _legend_columns(labels: Sequence[str]) -> int:
     return 2 if text_width(labels) < WIDTH / 2 - 0.6 else 1
 
 
-def line_sheet(legends: Sequence[Sequence[str]]) -> tuple[Figure, list[Frame]]:
-    """Return a figure with a frame for each list of names, and room for these under it."""
-    lines = max(math.ceil(len(labels) / _legend_columns(labels)) for labels in legends)
-    legend = LEGEND_LINE * lines
+def line_sheet(legends: Sequence[Sequence[str]]) -> tuple[Figure, list[Any]]:
+    """Return a figure with a panel for each list of names, and room for these under its axes."""
+    legend = 0.17 * max(math.ceil(len(labels) / _legend_columns(labels)) for labels in legends)
     columns = 2 if len(legends) == 4 else min(len(legends), 3)
-    return sheet(len(legends), columns, HEIGHT + legend, left=0.55, right=0.2, bottom=0.52 + legend)
+    return sheet(len(legends), columns, HEIGHT + legend, left=0.68, right=0.2, bottom=0.52 + legend)
 
 
-def legend(chart: Chart, styles: Sequence[Style], labels: Sequence[str]) -> None:
-    """Write the names of the lines under a chart of ``line_sheet``."""
-    chart.legend([name(label) for label in labels], styles, _legend_columns(labels))
+def legend(axes: Any, lines: Sequence[Any], labels: Sequence[str]) -> None:
+    """Write the names of the lines under the axes."""
+    height = axes.get_position().height * axes.figure.get_size_inches()[1]
+    axes.legend(
+        lines,
+        [name(label) for label in labels],
+        loc="upper left",
+        bbox_to_anchor=(-0.1, -0.4 / height),
+        ncols=_legend_columns(labels),
+        frameon=False,
+        fontsize=8,
+        borderaxespad=0.0,
+        columnspacing=1.2,
+        handlelength=2.0,
+        labelspacing=0.3,
+    )
+
+
+def set_curve_ticks(axes: Any, x_intervals: int = 5, y_intervals: int = 5) -> None:
+    """Put round counts on the x axis, and on the y axis values that fit into the margin."""
+    axes.xaxis.set_major_locator(MaxNLocator(x_intervals, integer=True, steps=_ROUND_STEPS))
+    axes.xaxis.set_major_formatter("{x:,.0f}")
+    axes.yaxis.set_major_locator(MaxNLocator(y_intervals, steps=_ROUND_STEPS))
+    if not 0.01 < max(map(abs, axes.get_ylim())) < 1000:
+        axes.yaxis.set_major_formatter(EngFormatter(sep=""))
+
+
+def set_score_ticks(axis: Any, column: Environment | None) -> None:
+    """Put ticks on an axis from 0 to 100: percent, or the ends of the column's own range."""
+    if column and (column.returns or column.max_points):
+        axis.set_ticks([0, 100], [write_share(column, end) for end in (0.0, 1.0)])
+    else:
+        axis.set_ticks([0, 25, 50, 75, 100])
+
+
+def finish(axes: Any, title: str, grid: str) -> None:
+    """Give axes a title and a quiet grid along ``grid``."""
+    box = axes.get_position()
+    left = (box.x0 * axes.figure.get_size_inches()[0]) % WIDTH
+    start = (0.1 - left) / (box.width * axes.figure.get_size_inches()[0])
+    axes.set_title(title, loc="left", x=start, y=1.0, fontsize=9.5, fontweight="bold")
+    axes.grid(axis=grid)
+    axes.patch.set_alpha(0)
 
 
 @contextlib.contextmanager
@@ -221,9 +271,21 @@ def style(salt: str, families: Sequence[str] = (FAMILY,)) -> Iterator[None]:
         "font.family": list(families),
         "font.size": 8.5,
         "text.color": INK,
+        "text.parse_math": False,  # a `$` in a name is a `$`
         "hatch.linewidth": 0.8,
-        "pdf.compression": _COMPRESSION,
+        "axes.axisbelow": True,
+        "axes.edgecolor": RULE,
+        "axes.labelcolor": INK,
+        "axes.labelsize": 8.5,
+        "axes.spines.left": False,
+        "axes.spines.right": False,
+        "axes.spines.top": False,
+        "grid.alpha": 0.3,
+        "grid.color": RULE,
+        "grid.linewidth": 0.7,
     }
+    for axis in ("xtick", "ytick"):
+        changes |= {f"{axis}.color": INK, f"{axis}.labelsize": 8.5, f"{axis}.major.size": 0}
     with matplotlib.rc_context(defaults | changes), warnings.catch_warnings():
         # A browser draws the SVG's text with its own fonts. `fonts_of` tells what PNG and PDF lack.
         warnings.filterwarnings("ignore", "Glyph .* missing from")
@@ -239,16 +301,18 @@ def svg(figure: Figure) -> bytes:
 
 def png(figure: Figure) -> bytes:
     """Return the figure as PNG, without date and version."""
-    figure.set_dpi(_DPI)
-    pixels, size = FigureCanvasAgg(figure).print_to_buffer()
-    image = Image.frombytes("RGB", size, pixels, "raw", "RGBX")  # alpha only slows the encoder
     buffer = io.BytesIO()
-    image.save(buffer, "png", dpi=(_DPI, _DPI), compress_level=_COMPRESSION)
+    figure.savefig(buffer, format="png", dpi=120, metadata={"Software": None})
     return buffer.getvalue()
 
 
 def pdf(figure: Figure) -> bytes:
-    """Return the figure as PDF, without date and version."""
+    """Return the figure as PDF, without date and version; its text stays outlines afterwards.
+
+    Outlines need no font. Venues refuse matplotlib's Type 3 fonts, and TrueType is slow to embed.
+    """
+    for text in figure.findobj(Text):
+        text.set_path_effects([Normal()])
     buffer = io.BytesIO()
     metadata = {"CreationDate": None, "Creator": "pz-bench", "Producer": None}
     figure.savefig(buffer, format="pdf", metadata=metadata)

@@ -13,6 +13,7 @@ import functools
 import itertools
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 from matplotlib.figure import Figure
@@ -21,16 +22,6 @@ from pz_bench import stats
 from pz_bench.report.content.board import Curve, HeldOutCurve, Leaderboard
 from pz_bench.report.content.curves import MEASURES
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.chart import (
-    END_MARGIN,
-    INK,
-    RULE,
-    Chart,
-    Frame,
-    Style,
-    count_axis,
-    value_axis,
-)
 from pz_bench.texttable import number_range
 
 _FEWEST_TO_SMOOTH = 8
@@ -134,12 +125,12 @@ def training_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:
     """Return a figure with a panel for each environment; a crowded one must come alone."""
     if is_crowded(board, environments[0]):
         return _small_panels(board, environments[0])
-    figure, frames = canvas.line_sheet([_labels(board, name) for name in environments])
-    for frame, name in zip(frames, environments, strict=True):
+    figure, grid = canvas.line_sheet([_labels(board, name) for name in environments])
+    for axes, name in zip(grid, environments, strict=True):
         if board.held_out_curves:
-            _draw_held_out(frame, board, name)
+            _draw_held_out(axes, board, name)
         else:
-            _draw(frame, board, _curves(board, name))
+            _draw(axes, board, _curves(board, name))
     return figure
 
 
@@ -163,31 +154,21 @@ def evaluation_panels(board: Leaderboard) -> list[canvas.Panel]:
 def evaluation_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:
     """Return a figure with a panel of the evaluations during training for each environment."""
     panels = [_evaluated(board, name) for name in environments]
-    figure, frames = canvas.line_sheet(
+    figure, grid = canvas.line_sheet(
         [[*(curve.row for curve in curves), *_starts(curves, evaluated=True)] for curves in panels]
     )
-    for frame, curves in zip(frames, panels, strict=True):
-        _draw_evaluations(frame, board, curves)
+    for axes, curves in zip(grid, panels, strict=True):
+        labels, scale = [curve.row for curve in curves], _scale(curves)
+        styles, lines = canvas.line_styles(board, labels), []
+        for curve in curves:
+            steps, values = np.transpose(curve.evaluations)
+            at = curve.evaluation_episodes if _by_episodes(curves) else steps
+            lines += axes.plot(at, scale * values, marker="o", markersize=3, **styles[curve.row])
+        starts = _starts(curves, evaluated=True)
+        lines += _draw_levels(axes, [scale * level for level in starts.values()])
+        _finish(axes, board, curves, "evaluation")
+        canvas.legend(axes, lines, canvas.row_names(board, [*labels, *starts]))
     return figure
-
-
-def _draw_evaluations(frame: Frame, board: Leaderboard, curves: Sequence[Curve]) -> None:
-    labels, scale = [curve.row for curve in curves], _scale(curves)
-    styles = canvas.line_styles(board, labels)
-    keys = [styles[label] | {"marker": "o", "markersize": 3} for label in labels]
-    lines = []
-    for curve in curves:
-        steps, values = np.transpose(curve.evaluations)
-        lines.append((curve.evaluation_episodes if _by_episodes(curves) else steps, scale * values))
-    starts = _starts(curves, evaluated=True)
-    levels = [scale * level for level in starts.values()]
-    end = max(max(at) for at, _ in lines)
-    shown = np.concatenate([levels, *(values for _, values in lines)])
-    chart = _make_chart(frame, board, curves, "evaluation", end, shown)
-    for line, style in zip(lines, keys, strict=True):
-        chart.line(*line, **style)
-    start_keys = _draw_levels(chart, levels)
-    canvas.legend(chart, [*keys, *start_keys], canvas.row_names(board, [*labels, *starts]))
 
 
 def _evaluated(board: Leaderboard, environment: str) -> list[Curve]:
@@ -205,13 +186,11 @@ def _starts(curves: Sequence[Curve], *, evaluated: bool = False) -> dict[str, fl
     return {name: float(np.mean(levels[name])) for name in sorted(levels)}
 
 
-def _draw_levels(chart: Chart, levels: Iterable[float]) -> list[Style]:
-    """Draw the levels of the starting models, and return their styles."""
-    styles: list[Style] = []
-    for level, dashes in zip(levels, itertools.cycle(_START_DASHES)):
-        styles.append({"color": INK, "linewidth": 1.0, "linestyle": dashes})
-        chart.level(level, **styles[-1])
-    return styles
+def _draw_levels(axes: Any, levels: Iterable[float]) -> list[Any]:
+    return [
+        axes.axhline(level, color=canvas.INK, linewidth=1.0, linestyle=dashes)
+        for level, dashes in zip(levels, itertools.cycle(_START_DASHES))
+    ]
 
 
 def _labels(board: Leaderboard, environment: str) -> list[str]:
@@ -235,26 +214,26 @@ def _random_levels(board: Leaderboard, environment: str) -> dict[str, float]:
     return {row.label: score.score for row, score in results if score and score.score is not None}
 
 
-def _draw_held_out(frame: Frame, board: Leaderboard, environment: str) -> None:
-    curves, levels = _held_out_curves(board, environment), _random_levels(board, environment)
-    points = [*levels.values(), *(value for curve in curves for value in (*curve.low, *curve.high))]
-    low, high = min(0.0, *points), max(1.0, *points)
-    x = count_axis(END_MARGIN * max(curve.env_steps[-1] for curve in curves), "environment steps")
-    y = value_axis(low - 0.03 * (high - low), high + 0.06 * (high - low), "points in evaluation")
-    chart = Chart(frame, x, y)
-    chart.title(canvas.name(board.short_names[environment]))
+def _draw_held_out(axes: Any, board: Leaderboard, environment: str) -> None:
     # A row keeps its dashes in every panel, and ranked rows get the solid lines.
     order = [row.label for row in board.rows]
     styles = canvas.line_styles(board, order, order=order.index)
-    for curve in curves:
+    lines = []
+    for curve in _held_out_curves(board, environment):
         style, steps = styles[curve.row], curve.env_steps
-        chart.line(steps, curve.values, marker="o", markersize=4, markevery=[-1], **style)
-        chart.band(steps, curve.low, curve.high, style["color"], alpha=0.13)
-    keys = [styles[curve.row] for curve in curves]
-    for label, level in levels.items():
-        keys.append(styles[label] | {"linewidth": 1.0, "zorder": 1})
-        chart.level(level, **keys[-1])
-    canvas.legend(chart, keys, _labels(board, environment))
+        lines += axes.plot(steps, curve.values, **style)
+        axes.fill_between(steps, curve.low, curve.high, color=style["color"], alpha=0.13, lw=0)
+        axes.plot(steps[-1], curve.values[-1], "o", color=style["color"], ms=4, clip_on=False)
+    for label, level in _random_levels(board, environment).items():
+        lines.append(axes.axhline(level, **styles[label] | {"linewidth": 1.0, "zorder": 1}))
+    low, high = min(axes.dataLim.y0, 0.0), max(axes.dataLim.y1, 1.0)
+    axes.set_ylim(low - 0.03 * (high - low), high + 0.06 * (high - low))
+    axes.set_xlim(left=0)
+    canvas.set_curve_ticks(axes)
+    axes.set_xlabel("environment steps")
+    axes.set_ylabel("points in evaluation")
+    canvas.finish(axes, canvas.name(board.short_names[environment]), grid="both")
+    canvas.legend(axes, lines, _labels(board, environment))
 
 
 def _curves(board: Leaderboard, environment: str) -> list[Curve]:
@@ -274,25 +253,30 @@ def _small_panels(board: Leaderboard, environment: str) -> Figure:
     """Return a figure with a small panel for each row, in the table's order, on common axes."""
     rows = {row.label: row for row in board.rows}
     curves = sorted(_curves(board, environment), key=lambda curve: list(rows).index(curve.row))
-    ink, lines, bands = canvas.colours(board), _smooth_lines(curves), _smooth_bands(curves)
+    scale, ink, by_episodes = _scale(curves), canvas.colours(board), _by_episodes(curves)
+    lines = [(c.episodes if by_episodes else c.steps, scale * smooth(c.values)) for c in curves]
+    bands = [[scale * smooth(end or c.values) for end in (c.low, c.high)] for c in curves]
     low, high = min(band[0].min() for band in bands), max(band[1].max() for band in bands)
     room = 0.08 * (high - low) or 1.0
     measure = MEASURES[curves[0].measure].format("training")
-    unit = "episodes" if _by_episodes(curves) else "steps"
+    unit = "episodes" if by_episodes else "steps"
     title = f"{canvas.name(board.short_names[environment])}: {measure}, by training {unit}"
     if limits := [curve.turn_limit for curve in curves if curve.turn_limit]:
         title += f" (turn limit {number_range(limits)})"
-    figure, frames = canvas.small_sheet(len(curves), title)
-    x = count_axis(max(at[-1] for at, _ in lines), intervals=3)
-    y = value_axis(low - room, high + room, intervals=4)
-    for frame, curve, (at, values), (below, above) in zip(
-        frames, curves, lines, bands, strict=True
-    ):
-        chart = Chart(frame, x, y, grid="y")
-        chart.lines(lines, color=RULE, linewidth=0.5, alpha=0.35)
-        chart.band(at, below, above, ink[curve.row], alpha=0.2)
-        chart.line(at, values, color=ink[curve.row], linewidth=1.8, marker="." * (len(at) == 1))
-        frame.write(frame.title_left, frame.box.y1 + 0.05, canvas.name(rows[curve.row].name, 28))
+    figure, grid = canvas.small_sheet(len(curves), title)
+    for axes, curve, (at, values), band in zip(grid, curves, lines, bands, strict=True):
+        for other in lines:
+            axes.plot(*other, color=canvas.RULE, linewidth=0.5, alpha=0.35)
+        axes.fill_between(at, *band, color=ink[curve.row], alpha=0.2, linewidth=0)
+        axes.plot(at, values, color=ink[curve.row], linewidth=1.8, marker="." * (len(at) == 1))
+        axes.set_xlim(0, max(at[-1] for at, _ in lines))
+        axes.set_ylim(low - room, high + room)
+        canvas.set_curve_ticks(axes, x_intervals=3, y_intervals=4)
+        axes.set_title(
+            canvas.name(rows[curve.row].name, 28), loc="left", y=1.0, fontsize=8.5, pad=3
+        )
+        axes.grid(axis="y")
+        axes.patch.set_alpha(0)
     return figure
 
 
@@ -304,56 +288,38 @@ def _by_episodes(curves: Sequence[Curve]) -> bool:
     return all(curve.episodes for curve in curves)
 
 
-def _smooth_lines(curves: Sequence[Curve]) -> list[tuple[Sequence[float], stats.Floats]]:
-    """Return the x and the y of each curve, in the panel's units."""
-    scale, by_episodes = _scale(curves), _by_episodes(curves)
-    return [(c.episodes if by_episodes else c.steps, scale * smooth(c.values)) for c in curves]
-
-
-def _smooth_bands(curves: Sequence[Curve]) -> list[list[stats.Floats]]:
-    """Return the lower and the upper edge of each curve's band, in the panel's units."""
-    scale = _scale(curves)
-    return [[scale * smooth(end or c.values) for end in (c.low, c.high)] for c in curves]
-
-
-def _draw(frame: Frame, board: Leaderboard, curves: Sequence[Curve]) -> None:
+def _draw(axes: Any, board: Leaderboard, curves: Sequence[Curve]) -> None:
     labels, scale = [curve.row for curve in curves], _scale(curves)
-    lines, bands = _smooth_lines(curves), _smooth_bands(curves)
-    starts = _starts(curves)
-    levels = [scale * level for level in starts.values()]
-    end = max(at[-1] for at, _ in lines)
-    shown = np.concatenate([levels, *itertools.chain(*bands)])
-    chart = _make_chart(frame, board, curves, "training", end, shown)
     styles = canvas.line_styles(board, labels)
     opacity = min(0.18, 0.5 / len(curves))  # many bands would hide the lines
-    for curve, (at, values), (below, above) in zip(curves, lines, bands, strict=True):
-        chart.line(at, values, marker="." * (len(at) == 1), **styles[curve.row])
+    lines = []
+    for curve in curves:
+        style, at = styles[curve.row], curve.episodes if _by_episodes(curves) else curve.steps
+        marker = "." if len(at) == 1 else ""
+        lines += axes.plot(at, scale * smooth(curve.values), marker=marker, **style)
         if curve.seeds > 1:
-            chart.band(at, below, above, styles[curve.row]["color"], alpha=opacity)
-    keys = [*(styles[label] for label in labels), *_draw_levels(chart, levels)]
-    canvas.legend(chart, keys, canvas.row_names(board, [*labels, *starts]))
+            band = (scale * smooth(values) for values in (curve.low, curve.high))
+            axes.fill_between(at, *band, color=style["color"], alpha=opacity, linewidth=0)
+    starts = _starts(curves)
+    lines += _draw_levels(axes, [scale * level for level in starts.values()])
+    _finish(axes, board, curves, "training")
+    if limits := [curve.turn_limit for curve in curves if curve.turn_limit]:
+        axes.set_xlabel(f"{axes.get_xlabel()} (turn limit {number_range(limits)})")
+    canvas.legend(axes, lines, canvas.row_names(board, [*labels, *starts]))
 
 
-def _make_chart(
-    frame: Frame,
-    board: Leaderboard,
-    curves: Sequence[Curve],
-    protocol: str,
-    end: float,
-    values: stats.Floats,
-) -> Chart:
-    """Return an empty chart for ``curves``, with room for these ``values`` up to x = ``end``."""
-    low, high = min(values.min(), 0.0), values.max()
+def _finish(axes: Any, board: Leaderboard, curves: Sequence[Curve], protocol: str) -> None:
+    """Give a panel of curves its limits, its ticks and its names."""
+    measure = curves[0].measure
+    low, high = min(axes.dataLim.y0, 0.0), axes.dataLim.y1
     whole = _scale(curves)  # rewards up to 1 are shares too
     top = 1.02 * whole if high <= 1.001 * whole else high + 0.08 * (high - low)
-    unit = "training episodes" if _by_episodes(curves) else "training steps"
-    limits = [curve.turn_limit for curve in curves if curve.turn_limit]
-    if limits and protocol == "training":
-        unit += f" (turn limit {number_range(limits)})"
-    y = value_axis(low - 0.02 * (top - low), top, MEASURES[curves[0].measure].format(protocol))
-    chart = Chart(frame, count_axis(END_MARGIN * end, unit), y)
-    chart.title(canvas.name(board.short_names[curves[0].environment]))
-    return chart
+    axes.set_ylim(low - 0.02 * (top - low), top)
+    axes.set_xlim(left=0)
+    canvas.set_curve_ticks(axes)
+    axes.set_xlabel("training episodes" if _by_episodes(curves) else "training steps")
+    axes.set_ylabel(MEASURES[measure].format(protocol))
+    canvas.finish(axes, canvas.name(board.short_names[curves[0].environment]), grid="both")
 
 
 def smooth(values: Sequence[float]) -> stats.Floats:

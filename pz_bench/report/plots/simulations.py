@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from matplotlib.figure import Figure
+from matplotlib.ticker import NullLocator
 
 from pz_bench.report.content.board import Environment, Leaderboard
 from pz_bench.report.content.cells import unit_name
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.chart import Axis, Chart, Frame, Style
 
 _MOST_TICKS = 10
 
@@ -25,7 +25,7 @@ class _Line(NamedTuple):
     values: list[float | None]
     low: list[float | None]
     high: list[float | None]
-    style: Style
+    style: Mapping[str, Any]
 
 
 def list_searched_columns(board: Leaderboard) -> list[Environment]:
@@ -70,21 +70,25 @@ def _list_lines(board: Leaderboard, column: Environment) -> list[_Line]:
 
 
 def _draw_figure(panels: Mapping[Environment, Sequence[_Line]]) -> Figure:
-    figure, frames = canvas.line_sheet([[line.name for line in lines] for lines in panels.values()])
-    for frame, (column, lines) in zip(frames, panels.items(), strict=True):
-        _draw_panel(frame, column, lines)
+    figure, grid = canvas.line_sheet([[line.name for line in lines] for lines in panels.values()])
+    for axes, (column, lines) in zip(grid, panels.items(), strict=True):
+        _draw_panel(axes, column, lines)
     return figure
 
 
-def _draw_panel(frame: Frame, column: Environment, lines: Sequence[_Line]) -> None:
-    sizes = sorted({size for line in lines for size in line.simulations})
-    ticks = {size: f"{size:,}" for size in sizes[:: 1 + len(sizes) // _MOST_TICKS]}
-    x = Axis(sizes[0] / 1.25, sizes[-1] * 1.25, ticks, "simulations per move", is_log=True)
-    chart = Chart(frame, x, Axis(-4, 104, canvas.score_ticks(column)))
-    chart.title(f"{canvas.name(column.short)}: {unit_name(column)}")
-    styles = [{"marker": "o", "markersize": 3, **line.style} for line in lines]
-    for line, style in zip(lines, styles, strict=True):
+def _draw_panel(axes: Any, column: Environment, lines: Sequence[_Line]) -> None:
+    handles = []
+    for line in lines:
         values, low, high = 100 * np.array([line.values, line.low, line.high], dtype=float)
-        chart.line(line.simulations, values, **style)
-        chart.band(line.simulations, low, high, style["color"], alpha=0.15)
-    canvas.legend(chart, styles, [line.name for line in lines])
+        handles += axes.plot(line.simulations, values, marker="o", markersize=3, **line.style)
+        axes.fill_between(line.simulations, low, high, color=line.style["color"], alpha=0.15, lw=0)
+    sizes = sorted({size for line in lines for size in line.simulations})
+    ticks = sizes[:: 1 + len(sizes) // _MOST_TICKS]
+    axes.set_xscale("log")
+    axes.set_xticks(ticks, [f"{size:,}" for size in ticks])
+    axes.xaxis.set_minor_locator(NullLocator())
+    axes.set_xlabel("simulations per move")
+    axes.set_ylim(-4, 104)
+    canvas.set_score_ticks(axes.yaxis, column)
+    canvas.finish(axes, f"{canvas.name(column.short)}: {unit_name(column)}", grid="both")
+    canvas.legend(axes, handles, [line.name for line in lines])
