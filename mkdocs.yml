@@ -61,7 +61,7 @@ plugins:
         guides/python.md: bench.md#from-python
         speeds.md: benchmarks/README.md#speeds
         studies/priors.md: benchmarks/README.md#search-and-priors
-        studies/planner-ablation.md: benchmarks/README.md#the-planners-mechanisms
+        studies/planner-ablation.md: benchmarks/README.md#the-planner
         studies/small-models.md: benchmarks/README.md#rl-on-small-models
         studies/r3l.md: benchmarks/README.md#what-reflection-is-worth
   - mkdocstrings:

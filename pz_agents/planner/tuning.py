@@ -1,4 +1,10 @@
-"""The planner's numbers, in one block. A 0 or `false` switches a mechanism off, for ablations."""
+"""The planner's numbers, in one block. A 0 or `false` switches a mechanism off, for ablations.
+
+Switched off in turn, five lost points in each of three seeds: `kept_graph`, `balance_decisions`,
+`policy_loss`, `board_features` and `chance_weight`. `trace` helped in one game and harmed in two.
+Three showed no gain, and have other uses: `revealed_tokens` keeps a map or a recipe in memory, a
+prior scales `optimism`, and stored planners were trained with `equations`.
+"""
 
 from __future__ import annotations
 

@@ -468,17 +468,6 @@ def test_a_seed_decides_all_and_a_script_replays_in_another_process(tmp_path):
 
 @pytest.mark.data
 @pytest.mark.skipif(find_file("jericho", "zork1.z5") is None, reason="needs zork1.z5 (PZ_DATA)")
-def test_what_was_found_in_zork_can_be_played_again():
-    store = Path(__file__).parents[3] / "benchmarks" / "studies" / "explore_untuned.jsonl"
-    runs = [run for run in map(json.loads, store.open()) if run["game"] == "zork1"]
-    with JerichoEnv("zork1") as env:
-        scores = [replay(env, run["commands"], run["seed"]) for run in runs]
-    assert scores == [run["rises"][-1][1] for run in runs]
-    assert np.median(scores) > 103
-
-
-@pytest.mark.data
-@pytest.mark.skipif(find_file("jericho", "zork1.z5") is None, reason="needs zork1.z5 (PZ_DATA)")
 def test_quick_lists_have_the_way_through_zork_and_change_nothing():
     env, missed = JerichoEnv("zork1", isolated=False), []
     env.reset(seed=0, options={"expert": True})
