@@ -213,7 +213,7 @@ def line_sheet(legends: Sequence[Sequence[str]]) -> tuple[Figure, list[Any]]:
     """Return a figure with a panel for each list of names, and room for these under its axes."""
     legend = 0.17 * max(math.ceil(len(labels) / _legend_columns(labels)) for labels in legends)
     columns = 2 if len(legends) == 4 else min(len(legends), 3)
-    return sheet(len(legends), columns, HEIGHT + legend, left=0.68, right=0.2, bottom=0.52 + legend)
+    return sheet(len(legends), columns, HEIGHT + legend, left=0.7, right=0.2, bottom=0.52 + legend)
 
 
 def legend(axes: Any, lines: Sequence[Any], labels: Sequence[str]) -> None:
