@@ -10,7 +10,7 @@ import pytest
 
 numba = pytest.importorskip("numba")
 
-from pz_agents.cpu import kernel_cache  # noqa: E402
+from pz_agents.cpu import _numba_cache  # noqa: E402
 from pz_agents.training.progress import Progress  # noqa: E402
 from pz_envs.files import locked  # noqa: E402
 
@@ -27,7 +27,7 @@ def add(number):
 def load(tmp_path, monkeypatch):
     """Returns the kernel that adds ``term``, as a new process would have it."""
     monkeypatch.setattr(numba.config, "CACHE_DIR", str(tmp_path / "cache"))
-    monkeypatch.setattr(kernel_cache._OptionalCache, "_warned", False)
+    monkeypatch.setattr(_numba_cache._OptionalCache, "_warned", False)
 
     def run(term, folder="one", name="kernel", **imported):
         source = tmp_path / folder / f"{name}.py"
@@ -98,3 +98,12 @@ def test_a_kernel_that_another_compiles_is_waited_for_and_the_status_says_so(loa
         waiting.join(60)
         assert kernel.stats.cache_hits
         assert "compiling" not in progress.describe()
+
+
+@pytest.mark.parametrize("name", ["_CacheLocator", "CompileResultCacheImpl", "FunctionCache"])
+def test_kernels_compile_without_numbas_class(load, name, monkeypatch, caplog):
+    monkeypatch.delattr(f"numba.core.caching.{name}")
+    monkeypatch.delitem(sys.modules, _numba_cache.__name__)
+    assert (load(1)(1), load(5)(1)) == (2, 6)
+    [warning] = caplog.messages
+    assert name in warning
