@@ -90,6 +90,18 @@ class CollectingTrainer(Trainer):
             metrics = self._learn(step) | self.warm_start.judge_search(collected)
         return {**self.counters, **metrics}
 
+    def should_stop(self) -> bool:
+        """Return whether the run has played its `max_env_steps`, or has converged."""
+        return self._is_spent or super().should_stop()
+
+    def explain_stop(self) -> str:
+        """Return why ``should_stop`` has ended the run."""
+        return "it has played `max_env_steps`" if self._is_spent else super().explain_stop()
+
+    @property
+    def _is_spent(self) -> bool:
+        return self.counters["env_steps"] >= getattr(self.settings, "max_env_steps", 0) > 0
+
     def play_warm_start(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play held-out episodes by the warm start alone."""
         if self.warm_start is None:

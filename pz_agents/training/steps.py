@@ -127,7 +127,7 @@ class Steps:
             _logger.warning(
                 "stopped early after step %d: %s", self.done, self.settings.early_stopping
             )
-        elif self.done < last and self.trainer.has_converged():
+        elif self.done < last and self.trainer.should_stop():
             text = f"stopped after step {self.done}: {self.trainer.explain_stop()}"
             if getattr(self.settings, "warm_start", None):  # such a run usually ends so
                 announce(text)
@@ -149,7 +149,7 @@ class Steps:
             forget_replies(self.folder)
 
     def _is_finished(self) -> bool:
-        return (self.folder / checkpoint.FINISH).exists() or self.trainer.has_converged()
+        return (self.folder / checkpoint.FINISH).exists() or self.trainer.should_stop()
 
     def _ends(self) -> bool:
         return self.stopper.stopped or self.finished

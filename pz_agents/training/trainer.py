@@ -200,8 +200,12 @@ class Trainer:
         """Return whether the run is to end after the last step that was learned."""
         return False
 
+    def should_stop(self) -> bool:
+        """Return whether the run has converged, or has spent a budget other than its `steps`."""
+        return self.has_converged()
+
     def explain_stop(self) -> str:
-        """Return why ``has_converged`` has ended the run."""
+        """Return why ``should_stop`` has ended the run."""
         return self.STOP_REASON
 
     def can_interrupt(self) -> bool:

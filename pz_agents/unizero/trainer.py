@@ -135,17 +135,9 @@ class LatentTrainer(CollectingTrainer):
         return super().list_caveats() or self.method.list_caveats()
 
     def has_converged(self) -> bool:
-        """Return whether the run has played its `max_env_steps`, or has stopped gaining."""
+        """Return whether the run has stopped gaining."""
         has_ended = self.warm_start is not None and self.warm_start.has_search_ended
-        return self._is_spent or (has_ended and self.settings.stop_early)
-
-    def explain_stop(self) -> str:
-        """Return why ``has_converged`` has ended the run."""
-        return "it has played `max_env_steps`" if self._is_spent else super().explain_stop()
-
-    @property
-    def _is_spent(self) -> bool:
-        return self.counters["env_steps"] >= self.settings.max_env_steps > 0
+        return has_ended and self.settings.stop_early
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play held-out episodes; with a prior, also with each model alone."""

@@ -110,6 +110,9 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
     teaching: TeachingPhases = TeachingPhases()
     """The language model's steps in a run with a `warm_start`."""
 
+    max_env_steps: int = Field(default=0, ge=0)
+    """End the run after the step in which `env_steps` reaches this; 0: only `steps` ends it."""
+
     prior_temperature: float = Field(default=2.0, gt=0, allow_inf_nan=False)
     """The prior is the softmax of the language model's scores at this temperature."""
 
@@ -126,11 +129,13 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         return self.language_learner is not None
 
     def identity(self) -> dict[str, Any]:
-        """Return what weights depend on; `warm_start` only if it is set, so that ids stay."""
+        """Return what weights depend on; later settings only if they are set, so that ids stay."""
         values = super().identity()
         del values["world_model"]
         if self.warm_start is None:
             del values["warm_start"]
+        if not self.max_env_steps:
+            del values["max_env_steps"]
         if not self.has_both_priors:
             del values["teaching"]
         return values

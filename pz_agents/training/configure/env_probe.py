@@ -10,7 +10,7 @@ import functools
 import json
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,7 +20,7 @@ from pz_envs import catalog
 from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import DataError
 from pz_envs.seeding import derive_seed, generator
-from pz_envs.textenv import TextEnv
+from pz_envs.textenv import TextEnv, known_commands
 
 _EPISODES = 12
 _TURNS = 200
@@ -121,6 +121,41 @@ def probe_traits(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits:
         return _probe_traits(*_cache_key(row.id, env_kwargs))
     except DataError:  # the run's own check says which file is missing
         return declared
+
+
+def has_unlisted_turns(env: str, env_kwargs: Mapping[str, Any], max_turns: int | None) -> bool:
+    """Return whether random play meets a turn without a list. pz's own families are not played."""
+    row = catalog.find(env)
+    if row.family in catalog.families() or catalog.missing(row) is not None:
+        return False
+    try:
+        return _meets_unlisted_turn(*_cache_key(row.id, env_kwargs), max_turns or row.max_turns)
+    except DataError:  # the run's own check says which file is missing
+        return False
+
+
+@functools.lru_cache(maxsize=64)
+def _meets_unlisted_turn(env_id: str, env_kwargs: str, edited: int, max_turns: int) -> bool:
+    kwargs = {"admissible_commands": True, **json.loads(env_kwargs)}
+    rng, turns_left = generator(0, "probe"), _TURNS
+    with closing(catalog.make_env(env_id, purpose="train", **kwargs)) as env:
+        for number in range(_EPISODES):
+            # A run survives an episode in which the game fails, so its probe must too.
+            with suppress(Exception):
+                _, info = env.reset(seed=derive_seed(0, "probe", number) % 2**31)
+                for _ in range(min(max_turns, turns_left)):
+                    if (commands := known_commands(info)) is None:
+                        return True
+                    if not commands:
+                        break
+                    turns_left -= 1
+                    command = sorted(commands)[rng.integers(len(commands))]
+                    _, _, terminated, truncated, info = env.step(command)
+                    if terminated or truncated:
+                        break
+            if not turns_left:
+                break
+    return False
 
 
 def _cache_key(env_id: str, env_kwargs: Mapping[str, Any]) -> tuple[str, str, int]:

@@ -30,7 +30,7 @@ from pz_agents.training.configure.default_rate import (
     count_parameters,
     imitation_rate,
 )
-from pz_agents.training.configure.env_probe import probe_traits
+from pz_agents.training.configure.env_probe import has_unlisted_turns, probe_traits
 from pz_agents.training.configure.origins import Source
 from pz_agents.training.configure.presets import (
     layers,
@@ -89,6 +89,10 @@ def explain_no_warm_start(given: Mapping[str, Any], trainer: str) -> str:
         return "every episode is the same game"
     if model == "" and before is None and (start := find_start(games)) and not start.is_new:
         return "a bundled model knows the game"
+    if model is not None and any(
+        has_unlisted_turns(*game, given.get("max_turns")) for game in games
+    ):
+        return "some turns of the game list no commands"
     return ""
 
 

@@ -44,12 +44,13 @@ def _choose(given: Mapping[str, Any]) -> tuple[str, str]:
     )
     # `search` is a section of one, and a word of the other.
     (latent if isinstance(given.get("search"), str) else text).remove("search")
+    text.remove("max_env_steps")  # both take it, but it selects the latent model
     model = find_model(given, _LATENT_PRIORZERO)
     if not model:  # the model of text has these only for a language model
         text -= {*FleetSettings.model_fields, *RankSettings.model_fields}
     for name, own in ("latent", latent - text), ("text", text - latent):
         if keys := own & given.keys():
-            return name, f"only this world model has the setting `{min(keys)}`"
+            return name, f"the setting `{min(keys)}` selects it"
     before = read_run_settings(str(given["start_from"])) if given.get("start_from") else None
     reason = explain_no_teaching(given) if model and "warm_start" not in given else ""
     reason = reason or explain_no_warm_start(given, TEXT_PRIORZERO if model else _LATENT_PRIORZERO)
