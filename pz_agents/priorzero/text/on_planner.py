@@ -204,7 +204,11 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
             return values
         latent = PriorZeroSettings.free - cls.model_fields.keys()
         for name in sorted(latent & values.keys()):
-            _logger.warning("`%s` is ignored: the world model of text has no such setting", name)
+            field = PriorZeroSettings.model_fields.get(name)
+            if field is None or values[name] != field.default:
+                _logger.warning(
+                    "`%s` is ignored: the world model of text has no such setting", name
+                )
         return {name: value for name, value in values.items() if name not in latent}
 
     @model_validator(mode="after")

@@ -50,8 +50,8 @@ from pz_agents.training.configure.presets import (
 )
 from pz_agents.training.configure.recommended import explain_rule, lacks_model, recommend
 from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.training.configure.route import Route, choose_route
 from pz_agents.training.configure.sources import list_sources, resolve
-from pz_agents.training.configure.world_model import choose_world_model
 from pz_agents.training.resuming import keep_stored_values, read_stored_run
 from pz_agents.training.settings import (
     RunSettings,
@@ -121,15 +121,17 @@ def build_settings(
     elif "model" in given and has_place(kind, "language.model"):
         model = given.pop("model")  # PriorZero has two models
         given = merge_settings(given, {"language": {"model": model}})
-    is_open = names_recommended(given.get("preset")) and "world_model" not in given
-    if is_open and given.get("algorithm") == "priorzero":
+    route = Route()
+    if names_recommended(given.get("preset")) and kind.own_algorithm:
         with contextlib.suppress(*_WRONG_TYPES):  # validation names the setting
-            choice = choose_world_model(
-                merge_sources([*implied, Source(USER, given), *start]).values,
-                chooses_tasks=record is None,
+            known = merge_sources([*implied, Source(USER, given), *start]).values
+            route = choose_route(known, kind.own_algorithm, chooses_tasks=record is None)
+        if route.world_model_reason or route.warning:
+            why = Origin(
+                "preset", RECOMMENDED, reason=route.world_model_reason, warning=route.warning
             )
-            implied.append(choice)
-            kind = find_trainer({**given, **choice.values}).Settings
+            implied.append(Source(why, {"world_model": route.world_model}))
+            kind = find_trainer({**given, "world_model": route.world_model}).Settings
     given = kind._read_given(given)
     list_with = functools.partial(
         list_sources,
@@ -157,7 +159,7 @@ def build_settings(
         _check_tasks(known)
         try:
             _check_model(known, own, kind.own_algorithm)
-            choices, has_rules, has_recipe = recommend(known, kind.own_algorithm, record)
+            choices, has_rules, has_recipe = recommend(known, kind.own_algorithm, route, record)
         except _WRONG_TYPES:
             merge()  # names the setting, if one of the wrong type is the cause
             raise

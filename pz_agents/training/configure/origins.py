@@ -36,13 +36,15 @@ class Origin(NamedTuple):
             the model. ``model`` is the starting model's size or its play record.
         name: of the method, the preset, the model's property, or the user's option.
         is_stored: the value was read from a stored run; the other fields say how that run got it.
-        reason: why a computed preset chose the value. It is not stored.
+        reason: why a computed preset chose the value. It is not stored, nor is the next.
+        warning: what the user must know about that choice.
     """
 
     kind: Literal["default", "derived", "method", "preset", "match", "model", "user", "machine"]
     name: str = ""
     is_stored: bool = False
     reason: str = ""
+    warning: str = ""
 
     @property
     def is_preset(self) -> bool:

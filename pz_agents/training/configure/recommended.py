@@ -3,7 +3,7 @@
 It never changes the method. Each choice is a source with a reason, which ``--why`` prints. The
 values are in ``../recommended.toml``. A language model that has none there for its game gets those
 of the rules in ``auto.py``. On GPUs, a large one gets a published recipe (``recipes.py``).
-``warm_start.py`` has the rules of the warm start. No weights are loaded.
+``route.py`` chooses the world model and the warm start. No weights are loaded.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.errors import ModelError
-from pz_agents.methods import TEXT_PRIORZERO
 from pz_agents.models import check_model
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.policy_records.play import PlayRecord, read_play_record
@@ -49,7 +48,8 @@ from pz_agents.training.configure.presets import (
     preset_names,
 )
 from pz_agents.training.configure.recipes import STUDY, Run, choose_game_rules, follow_recipe
-from pz_agents.training.configure.warm_start import explain_no_warm_start, plan_warm_start
+from pz_agents.training.configure.route import Route
+from pz_agents.training.configure.warm_start import plan_warm_start
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs import catalog
 from pz_envs._inspection import find_declared_limit
@@ -72,12 +72,15 @@ class Recommendation(NamedTuple):
     has_recipe: bool = False
 
 
-def recommend(given: Mapping[str, Any], trainer: str, record: PlayRecord | None) -> Recommendation:
+def recommend(
+    given: Mapping[str, Any], trainer: str, route: Route, record: PlayRecord | None
+) -> Recommendation:
     """Choose the settings of a run.
 
     Args:
         given: the run's settings from the user, from named presets and from ``--from``.
         trainer: its name; empty for the algorithms that train a language model alone.
+        route: says whether the run has a warm start, and which model follows it.
         record: in a matrix, how the starting model plays; else None. A matrix decides the tasks
             itself, so its games are neither narrowed nor given a recipe's arguments.
 
@@ -99,13 +102,12 @@ def recommend(given: Mapping[str, Any], trainer: str, record: PlayRecord | None)
 
     if not names_size(given, trainer):
         sources.append(read_case("fixed_game" if is_fixed else "new_tasks", trainer, given))
-    why_not_warm = explain_no_warm_start(given, trainer)
-    is_warm = not why_not_warm
+    is_warm = route.has_warm_start
     if is_warm:
-        model = model if model and trainer == TEXT_PRIORZERO else None
+        model = route.pupil
         sources += plan_warm_start(given, trainer, model)
     elif trainer in _MCTS and given.get("max_env_steps"):
-        sources.append(explain(why_not_warm, {"warm_start": None}))
+        sources.append(explain(route.warm_start_reason, {"warm_start": None}))
     if is_warm or trainer in _MCTS:
         sources += [read_case(case, trainer, given) for case in _list_cases(given, trainer, traits)]
         sources += _keep_head_inputs(given, merge_sources(sources).values)

@@ -88,6 +88,7 @@ def list_remarks(settings: RunSettings) -> list[str]:
     else:
         is_auto = names_auto(settings.preset)
         lines = [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
+    lines.append(settings.origin_of("world_model").warning)
     lines += [_describe_long_warm_start(settings), _describe_override(settings)]
     return list(filter(None, [*lines, describe_toy(settings)]))
 

@@ -229,7 +229,7 @@ def test_trained_run_shows_its_warm_start(tmp_path, world_model):
 def test_stored_run_keeps_its_world_model(tmp_path, monkeypatch):
     given = SHORT | {"steps": 1, "episodes_per_step": 2}
     with monkeypatch.context() as patch:  # as `recommended` chose in 0.8.0
-        patch.setattr("pz_agents.training.configure.warm_start._asks_for_model", lambda _: True)
+        patch.setattr("pz_agents.training.configure.route._asks_for_model", lambda _: True)
         train(recommended(**given), tmp_path)
     assert recommended(**given).world_model == "text"
     assert (train(recommended(**given | {"steps": 2}), tmp_path) / "language").is_dir()

@@ -1,0 +1,64 @@
+"""Which settings select the world model and the warm start under `recommended`."""
+
+import pytest
+
+from pz_agents.algorithms import load_trainer
+from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.training.configure.route import LATENT_SETTINGS, TEXT_SETTINGS
+from pz_agents.training.run import settings_of
+
+DEFAULTS = {"runtime": "local", "device": "auto", "workers": 0, "threads": 1, "overlap": False}
+METHODS = ["unizero", "priorzero", "priorzero-ppo", "grpo", "opmd", "raft", "r3l"]
+
+
+def recommended(algorithm="priorzero", **values):
+    base = {"algorithm": algorithm, "preset": "recommended", "env": "pz/Sokoban-v0"}
+    return settings_of(base | values)
+
+
+@pytest.mark.parametrize("algorithm", METHODS)
+def test_typed_default_changes_nothing(algorithm, caplog):
+    plain, fields = recommended(algorithm), load_trainer(algorithm).Settings.model_fields
+    for name in DEFAULTS.keys() & fields.keys():
+        assert fields[name].default == DEFAULTS[name]
+        typed = recommended(algorithm, **{name: DEFAULTS[name]})
+        assert typed.resolved() == plain.resolved()
+        assert list_remarks(typed) == list_remarks(plain)
+    assert "ignored" not in caplog.text
+
+
+def test_device_keeps_the_route(caplog):
+    assert recommended(device="cuda").resolved() == recommended().resolved()
+    assert "`device` is ignored" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("given", "advice", "advised"),
+    [
+        ({"search": {"simulations": 4}}, "set `simulations`", {"simulations": 4}),
+        ({"max_env_steps": 99}, "`turns_per_step`", {"steps": 3, "turns_per_step": 33}),
+        ({"loop_penalty": 1}, "leave `loop_penalty` out", {}),
+        ({"engines": 1}, "leave `engines` out", {"engines": 0}),
+    ],
+)
+def test_selecting_setting_warns(given, advice, advised, caplog):
+    kept = recommended(**advised)
+    assert (kept.world_model, bool(kept.warm_start)) == ("text", True)
+    assert "selects another method" not in caplog.text
+    assert recommended(**given).world_model == "latent"
+    assert advice in caplog.text
+
+
+def test_setting_of_the_usual_route_is_silent(caplog):
+    recommended(model="mini", search={"simulations": 4})
+    recommended(world_model="latent", search={"simulations": 4})
+    assert "selects another method" not in caplog.text
+
+
+def test_settings_of_one_world_model_are_listed():
+    latent, text = (
+        load_trainer(name).Settings.model_fields.keys()
+        for name in ("priorzero", "priorzero-planner")
+    )
+    assert latent - text - LATENT_SETTINGS == {"device"}
+    assert text - latent == TEXT_SETTINGS
