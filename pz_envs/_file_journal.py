@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-import operator
 import os
 import subprocess
 import sys
@@ -19,12 +18,13 @@ import tempfile
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import FrameType
 from typing import Any, Literal, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from pz_envs._audit_hook import expect_users_code, set_listener
 from pz_envs._version import PACKAGES
 from pz_envs.datasets import download_root, hash_file
 from pz_envs.process_child import JOURNAL_VARIABLE
@@ -112,12 +112,15 @@ def list_accesses() -> list[Access]:
 
 @contextlib.contextmanager
 def record_files() -> Iterator[None]:
-    """Keep a temporary journal during the block, unless one is being kept already."""
+    """Keep a temporary journal during the block, unless one is being kept already.
+
+    It has this process's accesses only once pz has loaded a user's code.
+    """
     if _recorder is not None:
         yield
         return
     with tempfile.TemporaryDirectory(prefix="pz-files-", ignore_cleanup_errors=True) as folder:
-        start_journal(Path(folder, "journal"))
+        _open_journal(Path(folder, "journal"))
         try:
             yield
         finally:
@@ -140,8 +143,13 @@ def start_journal(journal: Path, packages: Iterable[str] = ()) -> None:
     It begins with the accesses of the journal that it replaces: those modules are still imported,
     and what they have read may be cached.
     """
+    expect_users_code()
+    _open_journal(journal, packages)
+
+
+def _open_journal(journal: Path, packages: Iterable[str] = ()) -> None:
     global _recorder
-    _point_hook_at(_audit)
+    set_listener(_audit)
     earlier, _recorder = _recorder, None
     recorder = _Recorder(journal.absolute(), packages)
     for (kind, path), digest in earlier.seen.items() if earlier else ():
@@ -159,8 +167,7 @@ def join_journal() -> None:
 def stop_journal() -> None:
     """Record nothing more."""
     global _recorder
-    if _recorder is not None:
-        _point_hook_at(operator.is_)
+    set_listener(None)
     _recorder = None
     os.environ.pop(JOURNAL_VARIABLE, None)
 
@@ -309,22 +316,6 @@ def _is_users_code(file: str) -> bool:
 
 _recorder: _Recorder | None = None
 _thread = threading.local()
-
-
-@functools.cache
-def _install_hook() -> Any:
-    hook = functools.partial(_audit)
-    sys.addaudithook(hook)
-    return hook
-
-
-def _point_hook_at(function: Callable[[str, tuple[Any, ...]], object]) -> None:
-    """Let the audit hook call ``function``.
-
-    A hook cannot be removed, and every ``id()`` calls it: one in Python makes ``deepcopy`` nearly
-    twice as slow. So between two journals it is a built-in function without an effect.
-    """
-    _install_hook().__setstate__((function, (), None, None))
 
 
 def _is_installed(name: object) -> bool:

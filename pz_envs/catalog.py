@@ -31,6 +31,7 @@ import gymnasium
 from gymnasium.envs.registration import EnvSpec, load_env_creator
 
 from pz_envs._arguments import read_texts
+from pz_envs._audit_hook import expect_users_code
 from pz_envs._info_sources import source_of
 from pz_envs._purpose import Request, default_kwargs, passing_on
 from pz_envs._wrapped import as_text_env
@@ -38,7 +39,7 @@ from pz_envs.errors import ConfigError, EnvError, PzError, did_you_mean, install
 from pz_envs.families import EnvRow, Family, short_name
 from pz_envs.foreign import PARTNERS
 from pz_envs.textenv import TextEnv
-from pz_envs.user_modules import run_file
+from pz_envs.user_modules import is_pz_module, run_file
 
 ENTRY_POINT_GROUP = "pz_envs.families"
 
@@ -361,6 +362,8 @@ def load_object(spec: str) -> Any:
     place, colon, name = spec.rpartition(":")
     if not colon:
         place, name = spec, ""
+    if not is_pz_module(place):
+        expect_users_code()
     module = _load_file(Path(place)) if place.endswith(".py") else _load_module(place)
     target: Any = module
     for part in name.split(".") if name else ():
@@ -404,6 +407,7 @@ def _factory(row: EnvRow) -> Any:
         ConfigError: it does not exist.
         PzError: its code cannot be imported.
     """
+    make = load_object(row.entry_point)
     if _is_registered(row):
         package, _, env_id = row.id.rpartition(":")
         try:
@@ -412,7 +416,6 @@ def _factory(row: EnvRow) -> Any:
             gymnasium.spec(env_id)
         except (gymnasium.error.Error, ImportError) as error:
             raise ConfigError(f"Gymnasium finds no environment `{row.id}`: {error}") from error
-    make = load_object(row.entry_point)
     if not isinstance(make, gymnasium.Env):
         return make
     if getattr(make, "train_kwargs", None) or getattr(make, "eval_kwargs", None):

@@ -63,6 +63,7 @@ from pz_agents.training.steps import Steps
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict import PolicyPath
 from pz_agents.training.verdict.judge import is_verdict_due
+from pz_envs._audit_hook import expect_users_code
 from pz_envs._file_journal import record_files
 from pz_envs.errors import InfraError, PzError
 from pz_envs.files import take_lock
@@ -127,6 +128,8 @@ def train_with(
     """
     checkpoint.check_formats(folder)
     commits = find_stored_commits(folder, resume, getattr(settings, "start_from", None))
+    if parts:  # such as a script's own trainer, which pz has not loaded by name
+        expect_users_code()
     with meter_run(folder), record_files(), keep_commits(commits):
         return _train_metered(settings, folder, resume, on_progress, parts, plays_ahead)
 

@@ -188,3 +188,28 @@ def test_only_command_lines_print():
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "print"
     ]
     assert printed == []
+
+
+# What changes a whole process, and the files that may use it. These lists may only shrink.
+PROCESS_WIDE = {
+    r"(import|from) ctypes": """
+        pz_agents/runtime/_gpus.py pz_envs/jericho/_guards.py pz_envs/jericho/console.py
+        pz_envs/jericho/engine.py pz_envs/jericho/probe.py
+    """,
+    r"addaudithook": "pz_agents/sdk/dry_run.py pz_bench/cell/contents.py pz_envs/_audit_hook.py",
+    r"meta_path|path_hooks|__import__ ?=": """
+        pz_agents/_legacy/__init__.py pz_envs/_legacy/__init__.py pz_envs/_legacy/forwarding.py
+        pz_envs/user_modules.py
+    """,
+    r"\bgc\.(disable|enable|freeze|unfreeze|set_)|from gc ": """
+        pz_agents/cli.py pz_agents/runtime/_interface.py pz_agents/sdk/_fork_server.py
+        pz_agents/sdk/dry_run.py pz_bench/cli.py pz_bench/runner/cell_process.py pz_envs/cli.py
+        pz_envs/imports.py pz_envs/process_child.py
+    """,
+}
+
+
+@pytest.mark.parametrize("pattern", PROCESS_WIDE, ids=["ctypes", "audit", "import", "gc"])
+def test_only_listed_files_change_the_process(pattern):
+    files = {relative(path) for path in SOURCES if re.search(pattern, path.read_text("utf-8"))}
+    assert files == set(PROCESS_WIDE[pattern].split())

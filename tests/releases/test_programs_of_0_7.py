@@ -27,7 +27,7 @@ from pz_bench._legacy import matrices
 from pz_bench.cell import identity
 from pz_bench.matrix import load_matrix
 from pz_bench.matrix.expansion import _expand
-from pz_envs import _file_journal, datasets
+from pz_envs import _audit_hook, datasets
 from pz_envs.families import DataFile, Dataset
 from pz_envs.jericho._stories import find_or_fetch_story
 from pz_envs.jericho.games import find_game
@@ -184,6 +184,7 @@ def test_page_finds_other_data_by_its_name(tmp_path, monkeypatch):
 def test_train_leaves_the_process_fast(no_plots, request):
     request.addfinalizer(partial(torch.set_num_threads, torch.get_num_threads()))
     torch.set_num_threads(2)
+    _audit_hook.expect_users_code()
     train(algorithm="drrn", env=GAME, preset="smoke", steps=1, out="run")
     assert torch.get_num_threads() == 2
-    assert inspect.isbuiltin(_file_journal._install_hook().func)
+    assert inspect.isbuiltin(_audit_hook._hook.func)

@@ -27,7 +27,7 @@ from pz_agents.training.run import settings_of, train
 from pz_agents.training.run_notes import RolloutSample, read_rollouts, read_warnings
 from pz_agents.training.verdict.warning_signs import Warnings
 from pz_envs._file_journal import record_files
-from pz_envs.user_modules import run_file
+from pz_envs.catalog import load_object
 from tests.agents.llm_rl.test_rewards import episode
 from tests.agents.training.test_stops import UNIZERO
 
@@ -138,7 +138,7 @@ def test_file_that_code_really_read_is_named(tmp_path, monkeypatch):
         Path(name).write_text("old")
     given = {"steps": 1, "model": "tiny", "env": "pz/Countdown-v0", "reward_function": "pay.py:pay"}
     with record_files():
-        run_file(tmp_path / "pay.py")
+        load_object("pay.py:__name__")
         inputs = Inputs(settings_of(given, "test"))
         inputs.write(saved := Path("run/checkpoints/1"))
     for name in ("rules", "log"):
