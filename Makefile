@@ -1,8 +1,10 @@
 # make bench   install and run the matrix quickstart to a leaderboard
-# make test    install, lint and run the quick tests;  make test-fast does not lint
+# make test    install, run ruff and the quick tests of the core folders
+# make test-fast  the quick tests of all folders
+# make test-part PART=bench   the quick and slow tests of one part; see .ci/run
 # make test-slow  the slow tests of agents and benchmarks; some need a network
 # make test-published   the slow tests of the environments and of the published tables
-# make test-all   all three, with the sweeps, which repeat a test with more seeds and inputs
+# make test-all   lint and every test, with the sweeps, which repeat one with more seeds and inputs
 # make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
@@ -15,7 +17,7 @@ SHELL := /bin/bash
 BIN := .venv/bin
 # The same verdict on every platform.
 MYPY := $(BIN)/mypy --platform linux
-PYTEST = $(BIN)/pytest -n auto --dist worksteal -m "$(SELECTED)"
+PYTEST = $(BIN)/pytest -n auto --dist worksteal -m "$(SELECTED)" $(PYTEST_FLAGS)
 INSTALLED := .venv/.installed
 # The first table needs less than the tests: no Ray, no compiler runs of minutes.
 FOR_BENCH := $(if $(wildcard $(INSTALLED)),$(INSTALLED),.venv/.installed-bench)
@@ -24,7 +26,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench test test-all test-fast test-slow test-published test-published-if-changed test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
+.PHONY: bench test test-all test-part test-remaining test-fast test-slow test-published test-published-if-changed test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -40,12 +42,23 @@ bench: $(FOR_BENCH)
 	@$(BIN)/pz-bench run --matrix quickstart --out runs/leaderboards \
 		-a priorzero,unizero,grpo,grpo-shuffled,zeroshot,random,expert
 
-# mypy uses one core, so it runs beside the tests. Either one fails the target.
 test test-fast: SELECTED := not slow and not sweep
 test-slow: SELECTED := slow and not published and not sweep
 test-published: SELECTED := slow and published and not sweep
 test-all: SELECTED :=
-test test-all: ruff
+test-part: SELECTED := not sweep
+# What `test` and `test-published` leave.
+test-remaining: SELECTED := not (core and not slow) and not (slow and published) and not sweep
+
+test: ruff
+	@$(PYTEST) --part core
+
+test-part: $(INSTALLED)
+	@$(PYTEST) --part "$(PART)"
+
+# mypy uses one core, so it runs beside the tests. Either one fails the target.
+test-all: ruff
+test-all test-remaining: $(INSTALLED)
 	@$(MYPY) > .venv/mypy.log 2>&1 & mypy=$$!; \
 	$(PYTEST); tests=$$?; \
 	wait $$mypy; types=$$?; cat .venv/mypy.log; exit $$((tests ? tests : types))

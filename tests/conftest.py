@@ -229,11 +229,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
-    """Return a process more than there are cores: many a test waits for what it has started."""
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Return one worker a core, and one more outside ``make test``: many of those tests wait."""
     from pz_envs.platforms import count_cores
 
-    return count_cores() + 1
+    return count_cores() + (config.getoption("part") != "core")
 
 
 _LONG_FILES = (

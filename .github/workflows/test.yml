@@ -15,7 +15,11 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lint, envs, bench, search, language, cluster, rest]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
@@ -25,7 +29,7 @@ jobs:
         with:
           distribution: temurin
           java-version: "17"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
 
   macos:
     runs-on: macos-latest
