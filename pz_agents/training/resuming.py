@@ -119,6 +119,14 @@ def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> Som
     return settings
 
 
+def began_without_recipe(folder: Path, resume: str) -> bool:
+    """Return whether there is a run to resume, and no preset has fitted it to a machine's cards."""
+    for saved in checkpoint.candidates(folder, resume):
+        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
+            return not read_json(checkpoint.settings_path(saved)).get("preset_gpus")
+    return False
+
+
 def check_stored(config: Path, settings: RunSettings, run: Path) -> None:
     """Do ``check_resumable`` with the settings in the file ``config``; inputs may have moved."""
     _refuse_changes(_read_aligned(config, settings, run), settings, str(run))

@@ -12,6 +12,7 @@ from typing import Annotated, Any, ClassVar, Literal, Self, TypeVar
 
 import pydantic
 
+from pz_agents._legacy.old_configs import IN_EVERY_STORED_RUN
 from pz_agents._legacy.run_settings import (
     fill_legacy_defaults,
     merge_schedule_settings,
@@ -64,11 +65,6 @@ TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
 
 _WHOLE_VOCABULARY = {"top_p": (1,), "top_k": (0, -1), "min_p": (0,)}
 """Their values that truncate nothing, and are accepted."""
-
-_IN_EVERY_STORED_RUN = frozenset(
-    ("seed", "steps", "max_turns", "save_every", "keep_checkpoints", "eval_metrics", "monitor")
-)
-"""Values with all of these were written out by a run, so `recommended` adds nothing to them."""
 
 
 class RunSettings(Settings):
@@ -167,7 +163,7 @@ class RunSettings(Settings):
             return parse(values)
         context = info.context if isinstance(info.context, Mapping) else {}
         origins = context.get("origins")
-        is_stored = values.keys() >= _IN_EVERY_STORED_RUN
+        is_stored = values.keys() >= IN_EVERY_STORED_RUN
         if origins is None and names_recommended(values.get("preset")) and not is_stored:
             # Its probes build on this module, so they are loaded by name.
             build = load_object("pz_agents.training.configure.loading:build_settings")

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from pz_agents._legacy.old_configs import WITHOUT_RECIPE, complete_old_config
 from pz_agents.algorithms import TRAINERS, Algorithm, find_trainer, load_algorithm, name_algorithm
 from pz_agents.config import has_place, merge_settings, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
@@ -52,7 +53,7 @@ from pz_agents.training.configure.recommended import explain_rule, lacks_model, 
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.route import Route, choose_route
 from pz_agents.training.configure.sources import list_sources, resolve
-from pz_agents.training.resuming import keep_stored_values, read_stored_run
+from pz_agents.training.resuming import began_without_recipe, keep_stored_values, read_stored_run
 from pz_agents.training.settings import (
     RunSettings,
     SomeSettings,
@@ -110,6 +111,8 @@ def build_settings(
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
     own = name_objects(given)
+    if names_recommended(own.get("preset")):
+        own = complete_old_config(own)
     given = choose_algorithm(own, from_run)
     kind: type[RunSettings] = find_trainer(given).Settings
     method = Origin("method", str(own.get("algorithm", AUTO)))
@@ -157,6 +160,8 @@ def build_settings(
     if names_recommended(given.get("preset")):
         known = merge_sources([*named, *implied, Source(USER, given), *start]).values
         _check_tasks(known)
+        if folder is not None and began_without_recipe(folder, resume):
+            known = WITHOUT_RECIPE | known
         try:
             _check_model(known, own, kind.own_algorithm)
             choices, has_rules, has_recipe = recommend(known, kind.own_algorithm, route, record)

@@ -15,6 +15,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents._legacy.old_configs import complete_old_config
 from pz_agents.algorithms import Algorithm, base_name, name_algorithm
 from pz_agents.config import merge_settings as merge_settings
 from pz_agents.config.files import read_settings_file
@@ -249,6 +250,8 @@ def read_config(path: Path) -> dict[str, Any]:
             the message has the nearest command, and what that leaves out.
     """
     values = read_settings_file(path)
+    if names_recommended(values.get("preset")):
+        values = complete_old_config(values)
     check_format(values.pop(FORMAT_KEY, None), path)
     if isinstance(values.get("buffer"), dict):
         raise ConfigError(f"{path} is a file of Trinity's. {explain_trinity_file(values)}")
