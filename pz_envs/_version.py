@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import hashlib
 import importlib.util
+import re
 from pathlib import Path
 
 from pz_envs._formats import FORMAT_VERSION
@@ -16,6 +17,11 @@ PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
 def version_line(program: str) -> str:
     """Return what ``program --version`` prints."""
     return f"{program} {VERSION} (writes format {FORMAT_VERSION})"
+
+
+def version_key(version: str) -> tuple[list[int], str]:
+    """Return what sorts versions by their numbers, so that 0.9.0 precedes 0.10.0."""
+    return [int(number) for number in re.findall(r"\d+", version)[:3]], version
 
 
 def hash_packages(*packages: str) -> str:

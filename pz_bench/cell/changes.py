@@ -31,6 +31,7 @@ from pz_bench.cell.contents import find_own_file
 from pz_bench.cell.spec import Spec
 from pz_bench.cell.training import plays_trained_in_program
 from pz_envs._records.splits import SPLIT_RULE
+from pz_envs._version import version_key
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import ConfigError
 
@@ -121,8 +122,7 @@ def find_change(name: str) -> Change:
 @functools.cache
 def is_before(release: str, other: str) -> bool:
     """Return whether a cell's ``release``, which is empty before 0.2.0, precedes ``other``."""
-    first, second = (list(map(int, re.findall(r"\d+", text)[:3])) for text in (release, other))
-    return first < second
+    return version_key(release)[0] < version_key(other)[0]
 
 
 def _affects(change: Change, cell: _Stored) -> bool:

@@ -82,6 +82,7 @@ from pz_bench.scores.returns import ReturnRange, scale_returns
 from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
 from pz_envs import catalog
+from pz_envs._version import version_key
 
 __all__ = [
     "MOST_POINTS",
@@ -259,7 +260,10 @@ def _find_mixed_code(
         rows = [line[column.name] for line in lines.values() if column.name in line]
         if not is_same_code(*rows):
             players = (c for cells in rows for c in cells if c.spec.algorithm not in scores.ANCHORS)
-            yield column.name, tuple(sorted({cell.release for cell in players} - {""}))
+            yield (
+                column.name,
+                tuple(sorted({cell.release for cell in players} - {""}, key=version_key)),
+            )
 
 
 def _with_ranks(
@@ -534,4 +538,4 @@ def _versions(cells: Sequence[CellResult]) -> dict[str, tuple[str, ...]]:
         if cell.episodes:
             for name, version in cell.versions.items():
                 versions.setdefault(name, set()).add(str(version))
-    return {name: tuple(sorted(versions[name])) for name in sorted(versions)}
+    return {name: tuple(sorted(versions[name], key=version_key)) for name in sorted(versions)}

@@ -43,7 +43,7 @@ from pz_bench.store.file_record import FILES, FileRecord, read_record
 from pz_bench.store.sharing import read_reserved
 from pz_bench.store.spending import read_spending
 from pz_envs._formats import NewerFormatError
-from pz_envs._version import VERSION
+from pz_envs._version import VERSION, version_key
 from pz_envs.errors import DataError, PzError
 
 
@@ -157,7 +157,12 @@ class Lookup:
 
         alike = sorted(
             filter(fits, cells),
-            key=lambda c: (c.status == "done", _has_settings(c, parts), c.created, c.release),
+            key=lambda c: (
+                c.status == "done",
+                _has_settings(c, parts),
+                c.created,
+                version_key(c.release),
+            ),
             reverse=True,
         )
         alike = [c for c in alike if is_equivalent(c.identity, parts) or self._has_work(c)]

@@ -11,6 +11,7 @@ from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.given import join_differences, list_differences, list_libraries
 from pz_bench.report.content.board import Environment, Line, Remark, Row, SameWeights
 from pz_bench.store import CellResult
+from pz_envs._version import version_key
 
 NO_UPDATE = "no update"
 OTHER_DEFAULTS = "measured with other defaults"
@@ -72,7 +73,11 @@ def find_mixed_libraries(lines: Mapping[str, Line]) -> Iterator[Remark]:
     for cell in (cell for line in lines.values() for cells in line.values() for cell in cells):
         for name, version in list_libraries(cell.spec, cell.identity).items():
             versions.setdefault(name, set()).update([version] if cell.episodes else [])
-    mixed = [f"{n} {', '.join(sorted(texts))}" for n, texts in versions.items() if len(texts) > 1]
+    mixed = [
+        f"{n} {', '.join(sorted(texts, key=version_key))}"
+        for n, texts in versions.items()
+        if len(texts) > 1
+    ]
     if mixed:
         yield Remark(f"The cells have different libraries: {'; '.join(sorted(mixed))}.", ())
 

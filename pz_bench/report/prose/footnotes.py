@@ -25,6 +25,7 @@ from pz_bench.report.prose.standings import describe_measure
 from pz_bench.scores import Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
 from pz_bench.texttable import ABSENT, number_range, percent, split_sentences
+from pz_envs._version import version_key
 
 MANY_CUT = 0.05
 """Share of cut replies or episodes from which a table warns."""
@@ -295,7 +296,7 @@ def _mixed_code(board: Leaderboard, *, advises: bool) -> Iterator[str]:
     if not board.mixed_code:
         return
     names = listed([board.short_names[name] for name, _ in board.mixed_code], "environments")
-    releases = sorted({release for _, own in board.mixed_code for release in own})
+    releases = sorted({release for _, own in board.mixed_code for release in own}, key=version_key)
     versions = f" (release{'s' * (len(releases) > 1)} {', '.join(releases)})" if releases else ""
     advice = " To measure a row again, add --fresh ALGORITHM to pz-bench run." if advises else ""
     yield (
