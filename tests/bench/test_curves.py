@@ -12,7 +12,7 @@ from pz_agents.algorithms import ALGORITHMS
 from pz_bench import report
 from pz_bench.report import leaderboard, plots
 from pz_bench.report.content import tables
-from pz_bench.report.content.curves import average_curves
+from pz_bench.report.content.curves import average_curves, held_out_curve, running_curve
 from pz_bench.report.plots import canvas, curves
 from pz_bench.report.prose import protocol
 from pz_bench.report.prose.lists import shorten_lists
@@ -224,3 +224,12 @@ def test_protocol_has_the_mean_of_the_episodes(make_cell):
 def test_long_lists_of_tasks_are_shortened():
     arguments = f"sizes=[4, 5], tasks={list(range(60))}"
     assert shorten_lists(arguments) == "sizes=[4, 5], tasks=[0, 1, 2, … 60 in all]"
+
+
+@pytest.mark.parametrize(("mode", "count"), [("teacher", 1), ("zeroshot", 0), ("llm", 0)])
+def test_taught_model_has_no_curve_of_its_teacher(make_cell, mode, count):
+    cell = make_cell("priorzero", ZORK, [0, 0], most=350, agent_kwargs={"mode": mode})
+    steps = [{"step": n, "reward": 1.0, "success": 1.0, "env_steps": 10 * n} for n in (1, 2)]
+    assert len(report.build([cell], "suite", training={cell.id: steps}).curves) == count
+    assert bool(held_out_curve("row", ZORK, [cell], {cell.id: steps})) == count
+    assert bool(running_curve(cell.spec, steps)) == count

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from pz_agents import algorithms
+from pz_agents.methods import LEARN
 from pz_bench import stats, store
 from pz_bench.cell import CellSpec
 from pz_bench.report.content.board import Curve, HeldOutCurve
@@ -71,7 +72,7 @@ def learning_curve(
     training: Mapping[str, Training],
     column: Sequence[CellResult] = (),
 ) -> Curve | None:
-    """Return one row's curve on one environment.
+    """Return one row's curve on one environment; None if another player played in its training.
 
     Args:
         label: the row's label.
@@ -80,6 +81,8 @@ def learning_curve(
         training: cell id -> the steps of its training.
         column: the cells of all rows on the environment; the starting model may be among them.
     """
+    if _is_prior_alone(cells[0].spec):
+        return None
     cells = sorted(cells, key=lambda cell: cell.spec.seed)
     seeds = [
         count_episodes(cell.spec.algorithm, _settings(cell), training.get(cell.id, ()))
@@ -124,6 +127,8 @@ def add_training_totals(
 
 def running_curve(spec: CellSpec, steps: Training) -> Curve | None:
     """Return the curve of one cell that may still be training."""
+    if _is_prior_alone(spec):
+        return None
     cells = [CellResult(spec)]
     metric = find_env_row(cells).metric
     return average_curves(spec.player, spec.env, metric, [steps], imitates=_imitates(cells))
@@ -157,6 +162,12 @@ def _as_in_training(
 def _settings(cell: CellResult) -> dict[str, Any]:
     """Return a cell's training settings, with presets applied if it has started."""
     return {**cell.spec.train, **cell.identity.get("spec", {}).get("train", {})}
+
+
+def _is_prior_alone(spec: CellSpec) -> bool:
+    """Return whether a cell scores a search's prior or pupil, which did not play in training."""
+    is_search = spec.algorithm in algorithms.TRAINERS and spec.algorithm != LEARN
+    return is_search and spec.agent_kwargs.get("mode") in ("zeroshot", "llm", "prior")
 
 
 def _imitates(cells: Sequence[CellResult]) -> bool:
@@ -235,7 +246,7 @@ def held_out_curve(
         cells: the row's cells in the game, one a seed.
         training: cell id -> the steps of its training.
     """
-    cells = [cell for cell in cells if cell.episodes]
+    cells = [cell for cell in cells if cell.episodes and not _is_prior_alone(cell.spec)]
     seeds = [seed for cell in cells if (seed := _held_out(cell, training.get(cell.id, ())))]
     if not seeds:
         return None
