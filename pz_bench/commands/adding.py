@@ -239,10 +239,13 @@ def compare_row(results: Sequence[store.CellResult], name: str) -> list[compare.
 
 def select_lines(lines: Sequence[compare.Line]) -> list[compare.Line]:
     """Return the comparisons with each column's best row, the untrained model and random play."""
-    best = {line.short: line for line in reversed(lines) if line.against != "expert"}
-    baselines = (scores.STARTING_POINT, "random")
+    best = {line.short: line for line in reversed(lines) if line.against_algorithm != "expert"}
     return [
-        line for line in lines if line is best.get(line.short) or line.against.startswith(baselines)
+        line
+        for line in lines
+        if line is best.get(line.short)
+        or line.against_algorithm == "random"
+        or line.against.startswith(scores.STARTING_POINT)
     ]
 
 
@@ -252,7 +255,8 @@ def make_table(lines: Sequence[compare.Line]) -> Table:
     rows = []
     for line in lines:
         difference, interval, _, p_holm, *_, tasks, seeds = scores.comparison_cells(line)
-        sides = (label(line.short), label(line.against), share(line.left), share(line.right))
+        means = map(share, (line.shared_left, line.shared_right))
+        sides = (label(line.short), label(line.against), *means)
         rows.append((*sides, difference, interval, p_holm, tasks, seeds))
     return Table(tuple(map(Header, headers)), tuple(rows))
 

@@ -17,6 +17,7 @@ import numpy as np
 from pz_bench import scores
 from pz_bench.commands.sides import Side, find_side
 from pz_bench.report.content.names import column_namer, group_cells, short_name
+from pz_bench.scores.comparisons import pair_up
 from pz_bench.scores.instances import find_env_row
 from pz_bench.scores.returns import scale_returns
 from pz_bench.texttable import Header, Table, label, share
@@ -28,13 +29,17 @@ class Line(scores.Comparison):
     """The comparison on one environment, in units of its metric (0..1).
 
     ``short`` is what the tables call the environment. ``left`` and ``right`` are means over all
-    that each side played; the difference is over shared instances.
+    that each side played; ``shared_left``, ``shared_right`` and the difference are over shared
+    instances.
     """
 
     short: str
     metric: scores.Metric
     left: float
     right: float
+    shared_left: float
+    shared_right: float
+    against_algorithm: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,13 +88,19 @@ def compare_sides(left: Side, right: Side) -> Compared:
         comparison = scores.compare(
             *sides, metric, environment=name, row=left_label, against=right_label
         )
-        if comparison is not None:
+        if comparison is not None and (paired := pair_up(*sides, metric)):
             short = short_name(column[0], ids[env] == 1)
             short += f" (return: 0 is {returns[0]:g}, 100 is {returns[1]:g})" if returns else ""
             ours, theirs = (
                 scores.rounded(float(np.nanmean(scores.matrix(side, metric)))) for side in sides
             )
-            values = asdict(comparison) | {"left": ours, "right": theirs}
+            values = asdict(comparison) | {
+                "left": ours,
+                "right": theirs,
+                "shared_left": scores.rounded(float(paired.values.left.mean())),
+                "shared_right": scores.rounded(float(paired.values.right.mean())),
+                "against_algorithm": sides[1][0].spec.algorithm,
+            }
             lines.append(Line(**values, short=short, metric=metric))
     not_shared = tuple(sorted(columns.keys() - {line.environment for line in lines}))
     return Compared(left_label, right_label, tuple(scores.correct(lines)), not_shared)
@@ -100,7 +111,12 @@ def table(found: Compared) -> Table:
     heads = ["Environment", "A", "B", "A − B", "95 % interval", "p", "p (Holm)", "P(A > B)"]
     heads += ["Detectable", "Instances", "Seeds"]
     rows = (
-        (label(line.short), share(line.left), share(line.right), *scores.comparison_cells(line))
+        (
+            label(line.short),
+            share(line.shared_left),
+            share(line.shared_right),
+            *scores.comparison_cells(line),
+        )
         for line in found.lines
     )
     return Table(tuple(map(Header, heads)), tuple(rows))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from pz_bench import stats, store
 from pz_bench.cell import cell_id
 from pz_bench.cli import main
-from pz_bench.commands import compare, status
+from pz_bench.commands import adding, compare, status
 from pz_bench.runner.cell_process import Progress
 from pz_envs.errors import ConfigError
 
@@ -232,3 +233,24 @@ def test_every_reading_command_speaks_json(runs, tmp_path, capsys):
     assert main(["report", "--out", str(tmp_path / "tables"), *store_option]) == 0
     written = json.loads(capsys.readouterr().out)["written"]
     assert any(path.endswith("small.json") for path in written)
+
+
+def test_tables_show_the_means_of_shared_tasks(make_cell):
+    long, short = (make_cell("random", COUNTDOWN, wins) for wins in ([1, 1, 0, 0], [1, 0]))
+    compared = compare.compare_sides(("long", [long]), ("short", [short]))
+    assert compared.lines[0].left == 0.5
+    for cells in (
+        compare.table(compared).rows[0][1:4],
+        adding.make_table(compared.lines).rows[0][2:5],
+    ):
+        assert [cell.text for cell in cells] == ["100.0", "50.0", "+50.0"]
+
+
+def test_add_knows_random_play_by_its_algorithm(make_cell):
+    rows = {"mine": "a.py:act", "best": "b.py:act", "random weights": "c.py:act", "dice": "random"}
+    cells = [
+        replace(make_cell(algorithm, COUNTDOWN, [label == "best", 0]), row_label=label)
+        for label, algorithm in rows.items()
+    ]
+    shown = adding.select_lines(adding.compare_row(cells, "mine"))
+    assert [line.against for line in shown] == ["best", "dice"]
