@@ -524,6 +524,8 @@ def doctor(
     """
     from pz_bench.commands.doctor import run_checks
 
+    if not quick:
+        say("this also starts Ray, and tries the GPUs, vLLM and wandb; --quick does not", err=True)
     findings = []
     for finding in run_checks(runs, quick=quick):
         findings.append(finding)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import shutil
@@ -10,9 +11,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from pz_agents.training.configure.cases import find_start, read_table
 from pz_agents.training.configure.remarks import list_remarks
 from pz_bench import store
-from pz_bench.cell import training_settings
+from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cell.changes import CHANGES, Effect
 from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
@@ -22,6 +24,7 @@ from pz_bench.matrix.expansion import _absent_environments, _needed_environments
 from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
+from pz_bench.runner.downloads import list_models
 from pz_bench.runner.play_settings import describe_differences
 from pz_bench.scores import portable
 from pz_bench.store.own_files import describe_splits
@@ -104,6 +107,8 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     yield from describe_splits([job.spec for job in jobs])
     if line := describe_differences([job.spec for job in jobs if job.state != "not_run"]):
         yield line
+    pending = (job.spec for job in jobs if job.state == "owed")
+    yield from dict.fromkeys(filter(None, map(_advise_easy_tasks, pending)))
     remarks: dict[str, str] = {}
     for job in jobs:
         if job.state == "owed" and job.spec.trains:
@@ -117,6 +122,20 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     for cause, (first, *others) in titles.items():
         more = f" and {len(others)} more" if others else ""
         yield f"to be measured again: {first}{more}: {cause}"
+
+
+def _advise_easy_tasks(spec: CellSpec) -> str:
+    """Return a line if a cell leaves a bundled model with harder tasks than it was made for."""
+    easy = read_table()["easy_tasks"].get(spec.env)
+    if not easy or easy.keys() & spec.env_kwargs.keys():
+        return ""
+    start = find_start([(spec.env, {**spec.env_kwargs, **easy})])
+    if start is None or start.model not in list_models(spec):
+        return ""
+    return (
+        f"{start.model} knows only easy tasks of {short_name(spec.env)}, and may score 0 on these. "
+        f"Give its row `env_kwargs: {json.dumps(easy)}`"
+    )
 
 
 def list_reused_programs(jobs: Sequence[Job]) -> Iterator[str]:

@@ -195,17 +195,22 @@ def sister_key(spec: CellSpec) -> str:
     return spec.model_copy(update={"seed": 0}).model_dump_json()
 
 
-def assumptions(rehearsed: bool = False, *, measured: bool = False) -> str:
+def assumptions(rehearsed: bool = False, *, measured: bool = False, on_gpus: bool = True) -> str:
     """Return, for people, what the figures rest on."""
     where = " where the rehearsal measured none" if rehearsed else ""
     if measured and not rehearsed:
         where = " where no prompt was measured"
-    return (
-        "These figures are arithmetic, not measurements, except hours marked *, which another seed "
+    text = (
+        "These figures are arithmetic, not measurements, except times marked *, which another seed "
         f"took. Assumed: all turns in training and {USED_TURNS:.0%} in evaluation, "
         f"{USED_REPLY:.0%} of the longest reply, {OBSERVATION_TOKENS} tokens an observation "
         f"(mini: {_BRIEF_TOKENS}, and {_BRIEF_REPLY} a reply){where}, and "
-        f"prompts that stay in the cache; a GPU samples at {DECODE_FLOPS / 1e12:.0f} and learns at "
+        "prompts that stay in the cache"
+    )
+    if not on_gpus:
+        return f"{text}."
+    return (
+        f"{text}; a GPU samples at {DECODE_FLOPS / 1e12:.0f} and learns at "
         f"{LEARN_FLOPS / 1e12:.0f} TFLOP/s. Training on GPUs counts attention, recomputation, the "
         "reference model, the critic, moving weights and saving."
     )

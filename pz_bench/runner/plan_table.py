@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -10,6 +11,8 @@ from typing import Any, NamedTuple
 
 from pz_agents.learner.memory import size_text
 from pz_agents.models.prices import Price, price_of, without_address
+from pz_agents.policy_records.play import spell_setting
+from pz_agents.training.configure.origins import flatten_settings
 from pz_bench import store
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.downloads import list_models
@@ -34,6 +37,12 @@ from pz_envs.catalog import find
 
 _START_SECONDS, _TORCH_START_SECONDS = 2, 15
 """The imports of a cell without and with a network, on a Xeon of 2 GHz."""
+
+_CPU_RANGE = (0.5, 2.5)
+"""Real CPU time over its estimate, roughly. A first matrix, which compiles kernels, took 2.2."""
+
+_MOST_DIFFERENCES = 2
+"""Settings that a line shows to tell its cell from others of the same title."""
 
 _MOST_LISTED = 20
 """Cells of a published protocol that a plan lists one by one."""
@@ -148,10 +157,11 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     """
     cells = [line for line in found if not line.job.source]
     on_gpus = any(line.estimate.gpus for line in cells)
-    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>8}"
+    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>9}"
     layout += " {7:>6} {8:>5} {9:>7} {10:>9} {11:>9}  {6}" if on_gpus else "  {6}"
-    heads = ["cell", "state", "episodes", "tokens", "GPUs", "hours", "what"]
+    heads = ["cell", "state", "episodes", "tokens", "GPUs", "time", "what"]
     rows = [layout.format(*heads, "start", "ranks", "engines", "a rank", "disk")]
+    names = _name_cells([line.job for line in cells])
     for line in cells:
         spec, guess = line.job.spec, line.estimate
         rows.append(
@@ -162,7 +172,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
                 "-" if line.is_refused else _count_text(guess.prompt_tokens + guess.sampled_tokens),
                 guess.gpus or "-",
                 _hours_text(guess),
-                line.job.title,
+                names[line.job.id],
                 *_node_texts(line),
             )
         )
@@ -177,14 +187,14 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         f"all {sums['cells']} that are not done{possible}{further}: "
         f"at most {sums['turns']:,} turns of evaluation, "
         f"about {_count_text(sums['tokens'])} tokens, "
-        f"{sums['gpu_hours']:,.0f} GPU hours, {sums['core_hours']:,.2f} core hours, "
+        f"{_total_text(sums['gpu_hours'], sums['core_hours'])}, "
         f"{_cost_text(sums['usd'], sums['unpriced'])}"
     )
     if refused:
         rows.append(f"{refused} cells cannot run on any machine; the reasons follow the table")
     if builds := sums["models_to_build"]:
         named = ", ".join(f"{name} ({hours * 60:.1f} min)" for name, hours in builds.items())
-        rows.append(f"these hours include models that are built once from their recipes: {named}")
+        rows.append(f"this time includes models that are built once from their recipes: {named}")
     if on_gpus:
         fit = sum(line.job.fits for line in cells)
         rows.append(
@@ -216,6 +226,36 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     return "\n".join([*rows, *_describe_prompts(cells), _describe_assumptions(found), *table])
 
 
+def _name_cells(jobs: Sequence[Job]) -> dict[str, str]:
+    """Return id -> the cell's title, with its row's label and what sets it apart from namesakes."""
+    namesakes: dict[str, dict[str, dict[tuple[str, ...], Any]]] = {}
+    for job in jobs:
+        has_label = job.row_label not in ("", job.spec.method)
+        title = f"{job.row_label}: {job.title}" if has_label else job.title
+        settings = job.spec.model_dump(mode="json")
+        namesakes.setdefault(title, {})[job.id] = dict(flatten_settings(settings))
+    names = {}
+    for title, cells in namesakes.items():
+        for cell_id, values in cells.items():
+            differences = [
+                spell_setting(path[-1], value)
+                for path, value in values.items()
+                if value != {} and any(other.get(path) != value for other in cells.values())
+            ]
+            names[cell_id] = ", ".join([title, *differences[:_MOST_DIFFERENCES]])
+    return names
+
+
+def _total_text(gpu_hours: float, core_hours: float) -> str:
+    """Return the time of all cells: on GPUs, and as a range on CPUs."""
+    texts = [f"{gpu_hours:,.0f} GPU hours"] if gpu_hours else []
+    if core_hours:
+        amount, unit = (core_hours, "hours") if core_hours >= 2 else (60 * core_hours, "minutes")
+        low, high = (amount * factor for factor in _CPU_RANGE)
+        texts.append(f"{math.floor(low):,} to {math.ceil(high):,} CPU-{unit}")
+    return " and ".join(texts) or "no estimate of the time"
+
+
 def _cost_text(usd: float, unpriced: Sequence[str]) -> str:
     if not unpriced:
         return f"${usd:,.2f}"
@@ -235,7 +275,8 @@ def _describe_prompts(cells: Sequence[Line]) -> list[str]:
 
 def _describe_assumptions(plan: Sequence[Line]) -> str:
     rehearsed = any(line.job.rehearsal for line in plan)
-    return assumptions(rehearsed, measured=any(line.job.prompts for line in plan))
+    on_gpus = any(line.estimate.gpus for line in plan)
+    return assumptions(rehearsed, measured=any(line.job.prompts for line in plan), on_gpus=on_gpus)
 
 
 def _sum_by_family(cells: Sequence[Line]) -> list[str]:
@@ -361,5 +402,5 @@ def _count_text(number: float) -> str:
 def _hours_text(guess: Estimate) -> str:
     if guess.hours is None:
         return "?"
-    text = f"{guess.hours:.1f}" if guess.hours >= 0.1 else f"{guess.hours * 60:.1f} min"
+    text = f"{guess.hours:.1f} h" if guess.hours >= 1 else f"{guess.hours * 60:.1f} min"
     return text + ("*" if guess.measured else "")

@@ -282,7 +282,8 @@ def test_interrupting_ends_with_130_and_the_same_command_goes_on(here, capsys):
 @pytest.mark.usefixtures("nested_forks")
 def test_doctor_looks_at_packages_space_and_data(here, capsys):
     assert main(["doctor"]) == 0
-    printed = capsys.readouterr().out
+    printed, notice = capsys.readouterr()
+    assert "--quick" in notice.splitlines()[0]
     assert f"pz-bench {VERSION}" in printed
     assert all(f" {name}: " in printed for name in ("gpu", "vllm", "wandb"))
     assert "started an actor" in printed

@@ -213,3 +213,37 @@ def test_plan_counts_the_start_of_a_small_cell(tmp_path, capsys):
     words = ["plan", "-a", "zeroshot", "--model", "tiny", "-e", "pz/Countdown-v0", "-n", "1"]
     assert cli.main([*words, "--seeds", "0", "--runs", str(tmp_path), "--json"]) == 0
     assert 10 < 3600 * json.loads(capsys.readouterr().out)["left"]["core_hours"] < 30
+
+
+def plan_rows(tmp_path, *rows):
+    path = tmp_path / "rows.yaml"
+    common = {"environments": ["pz/Countdown-v0"], "episodes": 4}
+    path.write_text(json.dumps({"name": "rows", "seeds": [0], "rows": [common | r for r in rows]}))
+    assert cli.main(["plan", "--matrix", str(path), "--runs", str(tmp_path / "runs")]) == 0
+
+
+def test_cpu_plan_has_labels_and_one_range(tmp_path, capsys):
+    rows = ({"algorithms": ["random"], "env_kwargs": {"numbers": n}} for n in (3, 4))
+    plan_rows(tmp_path, *rows, {"algorithms": ["expert"], "label": "solver"})
+    printed = capsys.readouterr().out
+    for text in ("numbers=3\n", "numbers=4\n", "solver: expert", "0 to 1 CPU-minutes"):
+        assert text in printed
+    assert "hours" not in printed
+    assert "TFLOP" not in printed
+
+
+@pytest.mark.parametrize(
+    ("given", "lines"),
+    [
+        ({}, 1),
+        ({"environments": ["pz/Math-v0"], "models": ["mini-math"]}, 1),
+        ({"algorithms": ["priorzero"], "train": {"preset": "recommended"}}, 1),
+        ({"env_kwargs": {"max_number": 20}}, 0),
+        ({"models": ["tiny"]}, 0),
+    ],
+)
+def test_plan_names_a_specialists_easy_tasks(tmp_path, capsys, given, lines):
+    plan_rows(tmp_path, {"algorithms": ["zeroshot"], "models": ["mini-countdown"]} | given)
+    warnings = capsys.readouterr().err
+    assert warnings.count("Give its row `env_kwargs: {") == lines
+    assert "world_model=latent:" not in warnings

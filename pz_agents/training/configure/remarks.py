@@ -80,7 +80,7 @@ def list_remarks(settings: RunSettings) -> list[str]:
     """Return what to tell the user about settings that they did not give."""
     values = settings.resolved()
     if names_recommended(settings.preset):
-        lines = [_describe_recommended(settings), _describe_world_model(settings)]
+        lines = [_describe_recommended(settings)]
     elif isinstance(settings, TrainSettings):
         lines = [describe_choices(settings), describe_low_rate(settings)]
     elif method_name(values) in ("unizero", "priorzero") and values.get("world_model") != "text":
@@ -98,17 +98,10 @@ def _describe_recommended(settings: RunSettings) -> str:
     words = [
         spell_setting(".".join(path), value)
         for path, value in flatten_settings(settings.resolved())
-        if path[0] in ("env_kwargs", "max_turns") or path[-1] == "model"
+        if path[0] in ("env_kwargs", "max_turns", "world_model") or path[-1] == "model"
         if settings.origin_of(*path).name == RECOMMENDED and value
     ]
     return f"preset {RECOMMENDED} chose: {' '.join(words)}" if words else ""
-
-
-def _describe_world_model(settings: RunSettings) -> str:
-    """Return a line with the world model that `recommended` has chosen for PriorZero, and why."""
-    if not (reason := settings.origin_of("world_model").reason):
-        return ""
-    return f"world_model={dict(settings)['world_model']}: {reason}"
 
 
 def _describe_long_warm_start(settings: RunSettings) -> str:
