@@ -209,3 +209,23 @@ def test_small_table_says_how_many_episodes_would_do(make_cell):
     assert f"Tie: {shortage}." in report.to_markdown(build(5))
     assert findings.findings(build(20))[0].startswith("A leads")
     assert "too few" not in report.to_markdown(build(20))
+
+
+@pytest.mark.parametrize(("status", "rank"), [("partial", None), ("not_run", 1)])
+def test_row_with_a_pending_cell_has_no_rank(make_cell, status, rank):
+    cells = [make_cell(f"{name}.py:act", "pz/Countdown-v0", [0] * 8) for name in ("good", "poor")]
+    cells.append(make_cell("good.py:act", "pz/NumberLine-v0", [1] * 8))
+    cells.append(make_cell("poor.py:act", "pz/NumberLine-v0", [], episodes=8, status=status))
+    assert [row.rank for row in report.build(cells, "suite").rows] == [1, rank]
+
+
+def test_releases_are_ordered_by_number(make_cell):
+    cells = [
+        replace(
+            make_cell(f"{name}.py:act", "pz/Countdown-v0", [0, 1]), release=release, code=(name,)
+        )
+        for name, release in (("new", "0.10.0"), ("old", "0.9.0"))
+    ]
+    board = report.build(cells, "suite")
+    assert board.versions["pz-bench"] == ("0.9.0", "0.10.0")
+    assert "releases 0.9.0, 0.10.0" in report.to_markdown(board)

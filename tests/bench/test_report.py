@@ -102,7 +102,7 @@ def test_which_commands_a_player_is_shown_makes_no_column_of_its_own(make_cell):
 
 def test_a_row_that_lacks_an_environment_has_no_macro_mean_and_says_why(board):
     assert all(row.macro is None for row in board.rows)
-    assert [row.rank for row in board.rows] == [1, 1, None, None]
+    assert [row.rank for row in board.rows] == [1, None, None, None]
     assert row_of(board, "expert").reason == "not run: Zork1"
     assert row_of(board, "grpo · tiny").reason == "not planned: Detective, Zork1"
     assert row_of(board, "zeroshot · tiny").reason == "unranked: Detective; not planned: Zork1"
@@ -582,7 +582,7 @@ def test_every_form_says_how_many_different_tasks_were_played(board):
 def test_the_terminal_shows_the_table_the_comparisons_and_what_was_not_run(board):
     text = terminal_text(board)
     assert "A small suite" in text
-    assert re.search(r"1 \(tie\)\s+grpo\s+75\.0 \[\d", text)
+    assert re.search(r"1\s+grpo\s+75\.0 \[\d", text)
     assert "Countdown: grpo · tiny against zeroshot · tiny +50.0 points" in text
     assert "Not run: Zork1 (expert, random)" in text
     assert "pz-envs data get zork_mit" in text

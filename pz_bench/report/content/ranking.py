@@ -6,6 +6,7 @@ directly or through other rows; the p-values are corrected over all pairs. So ro
 told apart share a rank, and none ranks above a rival with a higher mean. Where no learner has
 enough seeds, the trained models are ranked instead. A row of ``pz-bench add`` is ranked only once
 it has every column, so that a choice of columns neither lifts it nor reorders the published rows.
+No row is ranked while it has a pending cell.
 """
 
 from __future__ import annotations
@@ -94,7 +95,7 @@ def rank_rows(
     models_only = is_of_models_only(rows)
     table = [row for row in rows if row.competes and finished(row)]
     counted = {row.label: _deciding(row, models_only=models_only) for row in table}
-    incomplete = _find_incomplete_additions(table, lines)
+    incomplete = _find_incomplete(table, lines)
     table = _order([row for row in table if row not in incomplete], counted, environments)
     tests = _test_pairs(table, counted, lines, environments, listed)
     comparisons = tuple(test.comparison for test in tests)
@@ -121,15 +122,21 @@ def rank_rows(
     )
 
 
-def _find_incomplete_additions(rows: Sequence[Row], lines: Mapping[str, Line]) -> list[Row]:
-    """Return the rows of ``pz-bench add`` that lack an environment of the published rows."""
-
-    def is_added(row: Row) -> bool:
-        cells = itertools.chain.from_iterable(lines[row.label].values())
-        return any(cell.needs_all_columns for cell in cells)
-
-    published = {name for row in rows if not is_added(row) for name in finished(row)}
-    return [row for row in rows if is_added(row) and published - finished(row).keys()]
+def _find_incomplete(rows: Sequence[Row], lines: Mapping[str, Line]) -> list[Row]:
+    """Return the rows with a pending cell, and those of ``add`` that lack a published column."""
+    added, pending = set(), set()
+    for row in rows:
+        for cell in itertools.chain.from_iterable(lines[row.label].values()):
+            if cell.needs_all_columns:
+                added.add(row.label)
+            if cell.status == "partial":
+                pending.add(row.label)
+    published = {name for row in rows if row.label not in added for name in finished(row)}
+    return [
+        row
+        for row in rows
+        if row.label in pending or (row.label in added and published - finished(row).keys())
+    ]
 
 
 def _order(
