@@ -229,7 +229,9 @@ def test_long_lists_of_tasks_are_shortened():
 @pytest.mark.parametrize(("mode", "count"), [("teacher", 1), ("zeroshot", 0), ("llm", 0)])
 def test_taught_model_has_no_curve_of_its_teacher(make_cell, mode, count):
     cell = make_cell("priorzero", ZORK, [0, 0], most=350, agent_kwargs={"mode": mode})
-    steps = [{"step": n, "reward": 1.0, "success": 1.0, "env_steps": 10 * n} for n in (1, 2)]
-    assert len(report.build([cell], "suite", training={cell.id: steps}).curves) == count
+    steps = [{"step": n, "reward": 1.0, "episodes": 10 * n, "env_steps": 10 * n} for n in (1, 2)]
+    board = report.build([cell], "suite", training={cell.id: steps})
+    assert len(board.curves) == count
+    assert " of training: 20" in report.to_markdown(board)
     assert bool(held_out_curve("row", ZORK, [cell], {cell.id: steps})) == count
     assert bool(running_curve(cell.spec, steps)) == count

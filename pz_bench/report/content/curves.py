@@ -224,6 +224,8 @@ def means_over_curves(
         seeds = [seed.values() for row in curves for seed in row]
         return all(len(seed) > 1 and all(0 <= value <= 1 for value in seed) for seed in seeds)
 
+    if any(_is_prior_alone(cell.spec) for cells in rows for cell in cells):
+        return None
     evaluated = read(f"eval_{metric}")
     if are_shares(evaluated) and len({tuple(seed) for row in evaluated for seed in row}) == 1:
         return CurveMeans(means(evaluated), "evaluations during training")

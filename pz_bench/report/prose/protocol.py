@@ -145,6 +145,7 @@ def _training(board: Leaderboard) -> Iterator[str]:
     # A curve ends with its shortest seed, so the scores give the episodes.
     means = {(r.label, s.environment): s.training_episodes for r in board.rows for s in r.scores}
     ends = {(c.row, c.environment): c.episodes[-1] for c in board.curves if c.episodes}
-    budgets = budgets or {place: f"{means.get(place) or end:,.0f}" for place, end in ends.items()}
+    ends |= {place: mean for place, mean in means.items() if mean}  # a taught model has no curve
+    budgets = budgets or {place: f"{end:,.0f}" for place, end in ends.items()}
     if budgets:
         yield f"{unit} of training: {name_values(board, budgets)}."
