@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator
 
 from pz_agents.data.checks import Reader, check_rows, load_reader
-from pz_agents.data.layouts import Chat, NoReplyError
+from pz_agents.data.layouts import Chat, NoReplyError, WholeChatError
 from pz_agents.data.mixture import Mixture, read_chat, read_question
 from pz_agents.data.settings import DataSource
 from pz_agents.data.table import Entry, Purpose, count_rows, has_rows_with, select_rows
@@ -49,6 +49,12 @@ def show_rows(
             yield from _show_question(reader, entry, source)
     rows = Mixture([source], 0, purpose=purpose, split="all")
     problems = check_rows(rows, model, None if purpose == "imitate" else 1)
+    try:
+        select_rows(source, "all", "grade")
+    except DataError as error:
+        if not has_rows_with(error, WholeChatError):
+            cause = f"Without a reward function, eval and RL cannot grade replies: {error}"
+            problems = [*problems, cause]
     yield "\n" + ("\n".join(problems) or f"All rows can be used whole by {model}.")
 
 

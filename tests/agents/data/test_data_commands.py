@@ -139,6 +139,16 @@ def test_data_show_marks_the_trained_tokens_and_escapes_control_characters(pz, t
     assert "pays for: 1\n" in pz(f"data show {sums} --prompts").out
 
 
+@pytest.mark.parametrize("flag", ["", "--prompts"])
+def test_data_show_names_what_eval_refuses(pz, tmp_path, flag):
+    (path := tmp_path / "halves.csv").write_text(
+        "question;response;answer\nHalf of 3?;Divide.;1,5\n"
+    )
+    shown = pz(f"data show {path} {flag}").out
+    assert "decimal comma" in shown
+    assert "All rows" not in shown
+
+
 @pytest.mark.parametrize("key", ["output", "datasets.0.output", "datasets.output"])
 def test_a_column_is_named_with_set(pz, key):
     values = json.loads(pz(f"train --data a.csv --set {key}=sum --print-config").out)
