@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from pz_agents.acting.actor import ActorAgent
@@ -60,7 +61,12 @@ class PlannerAgent(ActorAgent):
         settings = parse_settings(type(stored), values, "the planner's arguments")
         policy, texts = Policy(settings, self.text_prior), Texts()
         policy.load(place)
-        super().__init__(texts, lambda _: self._new_actor(policy, settings, slots), slots=slots)
+        super().__init__(texts, partial(self._actor_of, policy, settings, slots), slots=slots)
+
+    def _actor_of(
+        self, policy: Policy, settings: PlannerSettings, slots: int, env: str
+    ) -> PlannerActor:
+        return self._new_actor(policy, settings, slots)
 
     def _new_actor(self, policy: Policy, settings: PlannerSettings, slots: int) -> PlannerActor:
         return PlannerActor(policy, self._texts, settings, slots=slots, explore=False)

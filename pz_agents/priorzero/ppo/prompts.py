@@ -10,11 +10,12 @@ one of the listed commands. So it is with ``own``, in the model's own template.
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
@@ -94,9 +95,9 @@ class AnswerPrior(LanguagePrior):
 
         super().__init__(model, settings.guide)
         path = Path(settings.prompt_template or _BUILT_IN)
-        environment = jinja2.Environment(trim_blocks=True, undefined=jinja2.StrictUndefined)
         try:
-            self._template = environment.from_string(path.read_text("utf-8"))
+            self._template_text = path.read_text("utf-8")
+            _compile(self._template_text)
         except (OSError, UnicodeDecodeError, jinja2.TemplateError) as error:
             raise ConfigError(f"prompt_template {path} cannot be used: {error}") from error
         self._path = path
@@ -190,11 +191,19 @@ class AnswerPrior(LanguagePrior):
             ],
         }
         try:
-            return self._template.render(values)
+            return _compile(self._template_text).render(values)
         except jinja2.TemplateError as error:
             raise ConfigError(
                 f"prompt_template {self._path}: {error}. It may use {', '.join(values)}"
             ) from error
+
+
+@functools.cache
+def _compile(text: str) -> Any:
+    """Return a Jinja template. A prior keeps only its text, since a template cannot be copied."""
+    import jinja2
+
+    return jinja2.Environment(trim_blocks=True, undefined=jinja2.StrictUndefined).from_string(text)
 
 
 class _TranscriptAnswerPrior(TranscriptPrior):
