@@ -15,11 +15,20 @@ from typing import Any
 
 @dataclass(slots=True)
 class Source:
-    """A live environment, the id that ``make_env`` was given, and its newest info's ``extra``."""
+    """What is known of a live environment.
+
+    Attributes:
+        env_id: the id that ``make_env`` was given.
+        extra: the ``extra`` of its newest info.
+        resets: how often it was reset.
+        reply: the text of its last step.
+    """
 
     env: weakref.ref[Any]
     env_id: str = ""
     extra: dict[str, Any] | None = None
+    resets: int = 0
+    reply: str = ""
 
 
 _sources: dict[int, Source] = {}

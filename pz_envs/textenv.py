@@ -366,6 +366,7 @@ class TextEnv(gymnasium.Env[str, str]):
             options |= self.task_options(seed)
         self._seed, self._given_seed = derive_seed(self.family, seed), seed
         self._steps = 0
+        source_of(self).resets += 1
         if options.get("index") is not None:
             self._task_id = f"{self.family}/{options['index']}"  # unless _start names it better
         outcome = self._start(self._seed, options)
@@ -395,6 +396,7 @@ class TextEnv(gymnasium.Env[str, str]):
             raise EnvError(f"an action must be text (str); got {action!r:.60}")
         try:
             self._steps += 1
+            source_of(self).reply = action
             outcome, format_error = self._read_and_advance(action, last)
             if self._steps >= self._time_limit_steps:
                 outcome = self._cut_short(outcome)

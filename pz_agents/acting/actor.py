@@ -213,8 +213,9 @@ class BaseActor:
         if listed is None and not self._play.samples_commands:
             raise AgentError(
                 f"{self._play.algorithm} chooses from a list of commands, and this environment "
-                "names none in `admissible_commands`; play a family that does, or take priorzero, "
-                "whose language model proposes commands"
+                "names none in `admissible_commands`. Make it with admissible_commands=True. If it "
+                "cannot list them in every turn, take priorzero with warm_start=none, whose "
+                "language model proposes commands"
             )
         commands = () if listed is None else tuple(dict.fromkeys(listed)) or _NO_COMMANDS
         past, lists, score = self._past[slot], self._lists[slot], float(info["score"])
@@ -328,7 +329,8 @@ class ActorAgent(CallableAgent):
     """Plays with actors: all turns of a game are answered with one search.
 
     Args:
-        make_actor: makes the actor of the environment of that id.
+        make_actor: makes the actor of the environment of that id. It must not have ``texts`` in a
+            closure, which ``deepcopy`` does not copy.
         slots: most episodes alive at once.
     """
 
@@ -337,6 +339,7 @@ class ActorAgent(CallableAgent):
     def __init__(self, texts: Texts, make_actor: Callable[[str], BaseActor], *, slots: int) -> None:
         self._texts, self._make_actor = texts, make_actor
         self._actors: dict[str, BaseActor] = {}
+        self._max_open_episodes = slots
         self._free = list(reversed(range(slots)))
         self._slots: dict[str, int] = {}
         self._before: dict[str, int] = {}

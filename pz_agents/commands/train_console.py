@@ -21,6 +21,7 @@ from pz_agents.commands.shared import say
 from pz_agents.commands.waiting import log_above
 from pz_agents.methods import LEARN, method_name
 from pz_agents.policy_records.play import spell_setting
+from pz_agents.sdk.calling import spell_make_env
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import describe_time_left, show_notice, show_status
@@ -193,4 +194,6 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     if agent in BUILT_IN:
         yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r})"
         if not datasets:
+            kwargs = {"purpose": "eval", "admissible_commands": True, **settings.env_kwargs}
+            yield "its game", f"env = {spell_make_env(settings.env, kwargs)}"
             yield "each turn", "obs, reward, ended, cut, info = env.step(agent(obs, info))"

@@ -10,8 +10,9 @@ from pz_agents.algorithms import ALGORITHMS, TRAINERS, find_trainer
 from pz_agents.evaluation.plan import _find_own_file, accepted_kwargs
 from pz_agents.methods import LEARN
 from pz_agents.models import load_model
-from pz_agents.policy_records.play import read_play_record
+from pz_agents.policy_records.play import read_play_record, record_of_settings
 from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.sdk.calling import CallableAgent, get_episodes
 from pz_agents.sdk.loading import BUILT_IN, agent_names, load_agent
 from pz_envs.errors import ConfigError
 
@@ -42,8 +43,18 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
     settings = read_run_settings(folder)
     if settings is None:
         raise ConfigError(f"{folder} holds no run. Name a folder that was given to --out")
-    if settings["algorithm"] not in TRAINERS:
-        return _load_language_agent(folder, settings, model, kwargs)
+    if settings["algorithm"] in TRAINERS:
+        agent = _load_player(folder, settings, kwargs)
+    else:
+        agent = _load_language_agent(folder, settings, model, kwargs)
+    if isinstance(agent, CallableAgent):
+        # Without its algorithm, since a user's file is not run.
+        games = record_of_settings({**settings, "algorithm": ""}).environments
+        get_episodes(agent).run_kwargs = {env: play.env_kwargs for env, play in games.items()}
+    return agent
+
+
+def _load_player(folder: str, settings: Mapping[str, Any], kwargs: dict[str, Any]) -> Agent:
     trainer = find_trainer(settings)
     if settings["algorithm"] == LEARN and "agent" not in kwargs:
         kwargs["agent"] = find_learner(folder)

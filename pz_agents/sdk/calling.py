@@ -3,10 +3,12 @@
 Each call becomes the ``Turn`` that the rollout loop would have made. Episodes are numbered from 0,
 so the n-th has the random streams of `eval`'s n-th. No call follows an episode's last step: the
 agent's ``end`` is called when another episode begins, with a trajectory that lacks that step.
+Turns that the user plays in between become part of the agent's last step.
 """
 
 from __future__ import annotations
 
+import inspect
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -17,17 +19,45 @@ from pz_agents.rollout.episode import EnvSlot, EpisodeSpec, LiveEpisode
 from pz_agents.rollout.loop import _as_action
 from pz_agents.types import Episode
 from pz_envs._info_sources import find_source, source_of
+from pz_envs.catalog import find_family
 from pz_envs.errors import ConfigError
-from pz_envs.textenv import INFO_KEYS, TextEnv
+from pz_envs.replies import parse_reply
+from pz_envs.textenv import INFO_KEYS, TextEnv, known_commands, text_env
 
 _MAX_OPEN = 64
 """Episodes that are remembered at once; a searching agent has so many slots by default."""
+
+_UNSEEN_GAME = (
+    "this `info` is a vector's, a copy or an old one. The agent cannot see its game, and tells "
+    "episodes apart by `task_id`. To be sure that it plays as in `eval`, keep your games in a list "
+    "and pass each one's newest `info`"
+)
+_SAME_TASK = (
+    "two games seem to play the same task. The agent cannot tell their infos apart, and forgets "
+    "their earlier turns. Load an agent for each game"
+)
+_TOO_MANY = (
+    "the agent remembers %d episodes, and has forgotten the oldest. If you play more at once, "
+    "share them among several agents"
+)
+_OTHER_COMMAND = (
+    "the game got %.60r in place of the agent's %.60r. The agent remembers its own command as "
+    "played. Do not call it in the turns that you play yourself; to forbid a command, remove it "
+    "from info['admissible_commands']"
+)
+_NO_LIST = (
+    "the agent reads the admissible commands, and this game lists none. To play as in `eval`, make "
+    "it with %s. If pz makes the game, give your own agent or function the attribute "
+    "needs_admissible_commands = True"
+)
 
 _logger = logging.getLogger(__name__)
 
 
 class CallableAgent:
     """A base that makes an agent a function. Its subclass has ``act``."""
+
+    _max_open_episodes = _MAX_OPEN
 
     def __call__(self, *arguments: Any, **named: Any) -> Any:
         """Return the text for ``env.step``, given the newest ``observation`` and ``info``.
@@ -38,45 +68,67 @@ class CallableAgent:
         # A user's subclass may also be a torch module, whose call stays its own.
         if inherited := getattr(super(), "__call__", None):  # noqa: B004
             return inherited(*arguments, **named)
-        episodes = vars(self).setdefault("_called_episodes", _Episodes())
-        return episodes.answer(self, *arguments, **named)
+        return get_episodes(self).answer(self, *arguments, **named)
 
 
-@dataclass(slots=True)
+@dataclass
 class _Open:
-    """An episode in a user's loop, and its environment if that was found."""
+    """An episode in a user's loop; its environment, if that was found, and that one's resets."""
 
     live: LiveEpisode
     env: TextEnv | None
+    resets: int = 0
 
     @property
     def has_ended(self) -> bool:
         outcome = None if self.env is None else self.env._outcome
         return outcome is not None and (outcome.terminated or outcome.truncated)
 
+    def is_continued_by(self, env: TextEnv | None, info: Mapping[str, Any]) -> bool:
+        """Return whether ``info`` is of a later turn of this episode."""
+        steps = int(info["steps"] - self.live.info["steps"])
+        if env is None or source_of(env).resets == self.resets:
+            return steps > 0
+        return steps == 1 and info["task_id"] == self.live.info["task_id"]  # it was replayed
+
 
 class _Episodes:
-    """One agent's open episodes, by the ``id`` of their environments; the last was played last."""
+    """One agent's open episodes, by their environment's ``id`` or else by their task.
+
+    The last was played last.
+
+    Attributes:
+        run_kwargs: the `env_kwargs` of the run that has trained the agent, by game.
+    """
+
+    run_kwargs: Mapping[str, Mapping[str, Any]] = {}
+    _warnings: frozenset[str] = frozenset()
 
     def __init__(self) -> None:
-        self._open: dict[int, _Open] = {}
+        self._open: dict[int | str, _Open] = {}
         self._count = 0
 
     def answer(self, agent: Any, observation: str, info: Mapping[str, Any]) -> str:
         _check_arguments(observation, info)
         source = find_source(info)
         env = None if source is None else source.env()
-        episode = self._open.get(id(env))
+        key = str(info["task_id"]) if env is None else id(env)
+        episode = self._open.get(key)
         if episode is None or episode.live.action is None:
-            episode = self._begin(agent, env, observation, info)
-        elif info["steps"] == episode.live.info["steps"] + 1:
-            gain = info["score"] - episode.live.info["score"]
-            episode.live.record(observation, gain if env is None else env._outcome.reward, info)
+            episode = self._begin(agent, key, env, observation, info)
+        elif episode.is_continued_by(env, info):
+            reward = info["score"] - episode.live.info["score"]
+            if env is not None and info["steps"] == episode.live.info["steps"] + 1:
+                reward = env._outcome.reward
+                self._check_command(env, episode.live.action.text)
+            episode.live.record(observation, reward, info)
         elif env is not None and info["extra"] is episode.live.info["extra"]:  # asked again
             return episode.live.action.text
         else:
-            episode = self._begin(agent, env, observation, info)
-        self._open[id(env)] = self._open.pop(id(env))
+            if env is None and info["steps"]:
+                self._warn_once(_SAME_TASK)
+            episode = self._begin(agent, key, env, observation, info)
+        self._open[key] = self._open.pop(key)
 
         live = episode.live
         live.action = None
@@ -86,23 +138,58 @@ class _Episodes:
         if isinstance(action, Exception):
             raise action
         live.action = action
+        if source is not None:
+            episode.resets = source.resets
         return action.text
 
-    def _begin(
-        self, agent: Any, env: TextEnv | None, observation: str, info: Mapping[str, Any]
-    ) -> _Open:
-        if env is None and id(env) not in self._open:
-            _logger.warning(
-                "this `info` is a copy, an old one or another process's. The agent cannot see "
-                "its game, and may play otherwise than in `eval`"
-            )
-        for key, earlier in list(self._open.items()):
-            if earlier.env is env or earlier.has_ended:
-                self._end(agent, key)
-        if len(self._open) == _MAX_OPEN:
-            self._end(agent, next(iter(self._open)))
+    def _warn_once(self, text: str, *arguments: object) -> None:
+        if text not in self._warnings:
+            self._warnings |= {text}
+            _logger.warning(text, *arguments)
 
+    def _check_command(self, env: TextEnv, reply: str) -> None:
+        """Warn if the game's last step had another command than the agent's ``reply``."""
+        played, chosen = (
+            parse_reply(text, env.reply_tag, "auto").command or text.strip()
+            for text in (source_of(env).reply, reply)
+        )
+        if played != chosen:
+            self._warn_once(_OTHER_COMMAND, played, chosen)
+
+    def _check_list(self, env: TextEnv | None, env_id: str) -> None:
+        """Warn of a game without a list, unless it would have none in `eval` either."""
+        env_id = env_id or next(iter(self.run_kwargs), "ID")
+        kwargs = {"admissible_commands": True, **self.run_kwargs.get(env_id, {})}
+        if kwargs["admissible_commands"] and (env is None or _can_list(text_env(env))):
+            self._warn_once(_NO_LIST, spell_make_env(env_id, kwargs))
+
+    def _make_room(self, agent: Any, key: int | str, *, is_under_way: bool) -> None:
+        """End the episodes that are over, and the oldest if no other has room."""
+        for other, earlier in list(self._open.items()):
+            if other == key or earlier.has_ended:
+                self._end(agent, other)
+        # Nothing tells when an unseen game has ended, so such games would fill the agent's slots.
+        has_unseen = any(earlier.env is None for earlier in self._open.values())
+        limit = agent._max_open_episodes if has_unseen else _MAX_OPEN
+        if len(self._open) >= limit:
+            self._end(agent, next(iter(self._open)))
+            if is_under_way:
+                self._warn_once(_TOO_MANY, limit)
+
+    def _begin(
+        self,
+        agent: Any,
+        key: int | str,
+        env: TextEnv | None,
+        observation: str,
+        info: Mapping[str, Any],
+    ) -> _Open:
+        if env is None:
+            self._warn_once(_UNSEEN_GAME)
+        self._make_room(agent, key, is_under_way=info["steps"] > 0)
         env_id, env_seed = ("", 0) if env is None else (_name_game(env), env._given_seed)
+        if getattr(agent, "needs_admissible_commands", False) and known_commands(info) is None:
+            self._check_list(env, env_id)
         spec = EpisodeSpec(str(self._count), env_id, env_seed)
         no_slot = cast(EnvSlot, None)  # the user steps the environment
         live = LiveEpisode(self._count, spec, no_slot, began=0.0, asked=0.0)
@@ -111,13 +198,31 @@ class _Episodes:
         self._count += 1
         if hasattr(agent, "start"):
             agent.start([live.episode])
-        episode = self._open[id(env)] = _Open(live, env)
+        episode = self._open[key] = _Open(live, env)
         return episode
 
-    def _end(self, agent: Any, key: int) -> None:
+    def _end(self, agent: Any, key: int | str) -> None:
         live = self._open.pop(key).live
         if hasattr(agent, "end"):
             agent.end(live.trajectory(now=0.0))
+
+
+def get_episodes(agent: CallableAgent) -> _Episodes:
+    """Return what an agent remembers of its calls."""
+    episodes: _Episodes = vars(agent).setdefault("_called_episodes", _Episodes())
+    return episodes
+
+
+def spell_make_env(env_id: str, kwargs: Mapping[str, Any]) -> str:
+    """Return the Python call that makes a game with these arguments."""
+    arguments = (f"{name}={value!r}" for name, value in kwargs.items())
+    return f"pz_envs.make_env({', '.join([repr(env_id), *arguments])})"
+
+
+def _can_list(game: TextEnv) -> bool:
+    """Return whether a game lists its commands on request."""
+    has_switch = "admissible_commands" in inspect.signature(type(game).__init__).parameters
+    return has_switch and find_family(game.family).lists_commands
 
 
 def _check_arguments(observation: object, info: object) -> None:

@@ -29,6 +29,7 @@ import numpy as np
 
 from pz_agents._user_code import is_pz_module
 from pz_agents.protocols import EndsEpisodes, PlaysEpisodes, StartsEpisodes
+from pz_agents.sdk import calling
 from pz_agents.sdk.agent_state import (
     State,
     find_code,
@@ -205,7 +206,8 @@ class ChangeWatch:
                     finish(None if key in left else key)
             return [left[key].pop(0) if left[key][1:] else left[key][0] for key in keys]
 
-        with self._intercept(answer, give_up):
+        # A loaded agent that is called with an old info cannot find its episode.
+        with self._intercept(answer, give_up), patch.object(calling, "get_episodes", give_up):
             return self._repeat(self.watched, f"again{number}/")
 
     def _repeat(self, agent: Any, prefix: str) -> object:

@@ -11,6 +11,7 @@ from pz_agents import load_agent, play_held_out, train
 from pz_agents.errors import AgentError
 from pz_agents.rollout import Limits
 from pz_agents.sdk.calling import CallableAgent
+from pz_agents.sdk.changes import CHANGED, ChangeWatch
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_envs import make_env
 from pz_envs.seeding import evaluation_seed
@@ -24,6 +25,7 @@ METHODS = {
     "unizero": SEARCH,
     "priorzero": SEARCH,
     "priorzero-ppo": {"preset": "smoke"},
+    "drrn": {"preset": "smoke"},
     "go-explore": {"preset": "smoke"},
 }
 
@@ -41,7 +43,7 @@ class Recorder(CallableAgent):
 
 
 def assert_plays_as_in_eval(name, env_id=LINE):
-    agent = load_agent(name)
+    agent = copy.deepcopy(load_agent(name))
     env = gymnasium.wrappers.TimeLimit(make_env(env_id, purpose="eval"), TURNS)
     played = play_held_out(load_agent(name), env_id, 4, limits=Limits(turns=TURNS))
     for number, episode in enumerate(sorted(played, key=lambda episode: episode.key)):
@@ -117,3 +119,76 @@ def test_copied_info_warns_once(caplog):
 def test_foreign_info_is_refused():
     with pytest.raises(AgentError, match="make_env"):
         load_agent("random")("A hall.", {})
+
+
+def list_turns(agent):
+    return " ".join(f"{turn.episode.key}:{turn.index}" for turn in agent.turns)
+
+
+def play_vector(agent, seeds):
+    envs = gymnasium.make_vec(LINE, len(seeds), vectorization_mode="sync")
+    envs = gymnasium.wrappers.vector.DictInfoToList(envs)
+    observations, infos = envs.reset(seed=seeds)
+    for _ in range(2):
+        observations, *_, infos = envs.step(list(map(agent, observations, infos)))
+
+
+def test_vector_games_stay_apart(caplog):
+    play_vector(agent := Recorder(), [0, 1])
+    assert list_turns(agent) == "0:0 1:0 0:1 1:1"
+    assert "same task" not in caplog.text
+
+
+def test_vector_on_one_task_warns(caplog):
+    play_vector(Recorder(), [0, 0, 0])
+    assert caplog.text.count("Load an agent for each game") == 1
+
+
+def test_vector_beyond_the_slots_warns(caplog):
+    agent = Recorder()
+    agent._max_open_episodes = 1
+    play_vector(agent, [0, 1])
+    assert "has forgotten the oldest" in caplog.text
+
+
+@pytest.mark.parametrize(("resets", "turns"), [(False, "0:0 0:1"), (True, "0:0 1:0")])
+def test_episode_outlasts_the_users_turns(resets, turns, caplog):
+    agent, env = Recorder(), make_env(LINE)
+    env.step(agent(*env.reset(seed=3)))
+    if resets:
+        env.reset(seed=3)
+    env.step("look")
+    observation, *_, info = env.step("look")
+    agent(observation, info)
+    assert (list_turns(agent), caplog.text) == (turns, "")
+
+
+@pytest.mark.parametrize(("reply", "warnings"), [("look", 1), ("<action>wait</action>", 0)])
+def test_replaced_command_warns_once(reply, warnings, caplog):
+    agent, env = Recorder(), make_env(LINE)
+    observation, info = env.reset(seed=3)
+    for _ in range(3):
+        agent(observation, info)
+        observation, *_, info = env.step(reply)
+    assert caplog.text.count("in place of the agent's 'wait'") == warnings
+
+
+@pytest.mark.parametrize(("env_id", "warns"), [(LINE, True), ("pz/Countdown-v0", False)])
+def test_missing_list_warns_where_the_game_has_one(env_id, warns, caplog):
+    env = make_env(env_id, admissible_commands=False)
+    load_agent("random")(*env.reset(seed=0))
+    assert (f"make_env('{env_id}', admissible_commands=True)" in caplog.text) == warns
+
+
+def test_wrapped_agent_is_not_accused_of_learning():
+    class Wrapper:
+        def __init__(self):
+            self.inner, self.calls = load_agent("random"), 0
+
+        def act(self, turns):
+            self.calls += 1
+            return [self.inner(turn.observation, turn.info) for turn in turns]
+
+    watch = ChangeWatch(Wrapper(), None)
+    play_held_out(watch, "pz/Sokoban-v0", 8, limits=Limits(turns=TURNS))
+    assert watch.describe_change() != CHANGED
