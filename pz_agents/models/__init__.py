@@ -280,7 +280,7 @@ def merge_adapter(folder: Path, parent: Path | None = None) -> Path:
     """
     if not is_adapter(folder):
         return folder
-    from pz_agents.models.weights.merging import needs_only_weights, write_merged
+    from pz_agents.models.weights.merging import needs_only_weights, warn_of_rounding, write_merged
 
     if merges_on_load(folder):  # it may lie in the installed package
         parent = cache_dir() / "models"
@@ -289,7 +289,9 @@ def merge_adapter(folder: Path, parent: Path | None = None) -> Path:
     # Formats before 2 merged all other adapters wrongly, so their folders are not used again.
     version = "" if needs_only_weights(folder) else ".v2"
     merged = (parent or folder.parent) / f"merged-{_folder_hash(folder)}{version}"
-    if not merged.is_dir():
+    if merged.is_dir():
+        warn_of_rounding(folder, merged)
+    else:
         write_merged(folder, merged)
     return merged
 

@@ -125,6 +125,7 @@ class Origin:
         weights: Mapping[str, Tensor] | None = None,
         *,
         tokenizer_class: str = "",
+        keeps_bfloat16: bool = False,
     ) -> None:
         """Write a folder like this one with other weights; of an adapter, the adapter alone.
 
@@ -134,22 +135,26 @@ class Origin:
             weights: takes the place of the network's ``state_dict``.
             tokenizer_class: of this folder's tokenizer. transformers takes it from the model's
                 configuration as well, which an adapter's folder has not; there it is named.
+            keeps_bfloat16: an update that is too small for a bfloat16 model is rounded
+                stochastically, in place of saving float32.
         """
         network.save_pretrained(folder, state_dict=weights)
         (folder / GENERATION_CONFIG_NAME).unlink(missing_ok=True)
         config = folder / CONFIG_NAME
         usual = None
         files = sorted(folder.glob("*.safetensors"))
-        rounds = True
+        rounds, rng = True, None
         if config.is_file():  # an adapter has none
-            usual = self._usual_type()
+            usual = self.usual_type()
             rounds = self._may_round(files, usual)
+            if not rounds and keeps_bfloat16 and usual == torch.bfloat16:
+                rounds, rng = True, torch.Generator().manual_seed(0)
             text = self._config_for(config.read_bytes(), usual)
             config.write_bytes(text if rounds else _name_float32(text))
         elif (folder / ADAPTER_CONFIG).is_file():
             make_portable(folder, "CAUSAL_LM" if network.can_generate() else "SEQ_CLS")
         for file in files if rounds else ():
-            self._retype(file, usual)
+            self._retype(file, usual, rng)
         index = folder / SAFE_WEIGHTS_INDEX_NAME
         if index.is_file():
             listed = json.loads(index.read_text("utf-8"))
@@ -174,7 +179,7 @@ class Origin:
             return bool(values.get("tie_word_embeddings"))
         return bool(getattr(CONFIG_MAPPING[values["model_type"]], "tie_word_embeddings", False))
 
-    def _usual_type(self) -> torch.dtype:
+    def usual_type(self) -> torch.dtype:
         """Return the type that the configuration names, for tensors of another name than here."""
         config = json.loads(self._config)
         config = (config.get("text_config") or {}) | config
@@ -214,7 +219,7 @@ class Origin:
                     update += weight * float((now - start.float()).square().sum())
         return lost <= _MOST_LOST * update
 
-    def _retype(self, file: Path, usual: torch.dtype | None) -> None:
+    def _retype(self, file: Path, usual: torch.dtype | None, rng: torch.Generator | None) -> None:
         """Give a file's tensors the types that they have here."""
         with safe_open(file, "pt") as saved:
             names = saved.keys()
@@ -225,11 +230,23 @@ class Origin:
             }
             if types == kinds:
                 return
-            tensors = {name: saved.get_tensor(name).to(types[name]) for name in names}
+            tensors = {name: _round(saved.get_tensor(name), types[name], rng) for name in names}
         # A tensor whose type stays may still be read from the file.
         beside = file.with_suffix(".new")
         save_file(tensors, beside, {"format": "pt"})
         os.replace(beside, file)
+
+
+def _round(tensor: Tensor, dtype: torch.dtype | None, rng: torch.Generator | None) -> Tensor:
+    """Return ``tensor`` as ``dtype``. With ``rng``, bfloat16 is rounded stochastically.
+
+    bfloat16 is the upper half of float32. Uniform noise in the lower half carries over with the
+    probability that leaves each weight's expected value as it was.
+    """
+    if rng is not None and (tensor.dtype, dtype) == (torch.float32, torch.bfloat16):
+        noise = torch.randint(1 << 16, tensor.shape, generator=rng, dtype=torch.int32)
+        tensor = ((tensor.view(torch.int32) + noise) >> 16 << 16).view(torch.float32)
+    return tensor.to(dtype)
 
 
 def _write_files(folder: Path, files: Mapping[str, bytes]) -> None:

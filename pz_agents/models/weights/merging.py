@@ -2,6 +2,9 @@
 
 The result is compared with the adapter before it is kept. It has the adapter's tokenizer, chat
 template and template arguments where the adapter has any, and all other files of the base.
+
+A GPU loads weights in bfloat16, where rounding to the nearest value would undo much of a small
+update. So on a machine with a GPU such an update is rounded stochastically, which is unbiased.
 """
 
 from __future__ import annotations
@@ -15,12 +18,13 @@ import torch
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.template_arguments import ARGUMENTS_FILE
 from pz_agents.models.chat.tokenizer import without_progress_bars
-from pz_agents.models.files.folders import has_tokenizer
+from pz_agents.models.files.folders import has_tokenizer, merges_on_load
 from pz_agents.models.files.origin import Origin
 from pz_agents.models.network.architecture import WRONG, agree, some_ids, vocabulary_of
 from pz_agents.models.weights.adapters import check_state, merged_state, untie_differing
 from pz_agents.models.weights.loading import base_folder
 from pz_agents.models.weights.reading import is_plain_lora, read_network
+from pz_envs._records.splits import warn_once
 
 
 def needs_only_weights(adapter: Path) -> bool:
@@ -50,9 +54,27 @@ def write_merged(adapter: Path, target: Path) -> None:
     origin.take_chat_files(adapter)
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch, without_progress_bars():
-        origin.save(network, Path(scratch, "model"))
+        origin.save(network, Path(scratch, "model"), keeps_bfloat16=_is_for_gpu(adapter))
         if not target.is_dir():  # else another process was quicker
             Path(scratch, "model").rename(target)
+
+
+def warn_of_rounding(adapter: Path, merged: Path) -> None:
+    """Warn if a GPU is to load weights that were merged for a CPU, and need float32."""
+    if not _is_for_gpu(adapter):
+        return
+    types = [Origin(folder).usual_type() for folder in (base_folder(adapter), merged)]
+    if types == [torch.bfloat16, torch.float32]:
+        warn_once(
+            f"{merged} was merged in float32, and a GPU rounds a part of the adapter's update "
+            f"away. For a new run, copy {adapter} into another folder, and name the copy as the "
+            "model on this machine"
+        )
+
+
+def _is_for_gpu(adapter: Path) -> bool:
+    """Return whether a GPU loads the merged weights; those that also play stay as they were."""
+    return torch.cuda.is_available() and not merges_on_load(adapter)
 
 
 def _merge(adapter: Path) -> Any:

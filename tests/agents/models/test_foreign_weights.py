@@ -21,6 +21,7 @@ from pz_agents.models import (
 from pz_agents.models.files.folders import FORMAT_FILE, folder_label
 from pz_agents.models.network.architecture import split_at_switch
 from pz_agents.models.vllm import EngineSettings
+from pz_agents.models.weights import merging
 from pz_agents.models.weights.adapters import add_adapter, merged_state
 from pz_agents.models.weights.loading import load_tokenizer
 from pz_envs._formats import FORMAT_KEY, NewerFormatError
@@ -326,3 +327,22 @@ def test_a_hub_copy_without_all_its_weights_is_not_the_model(tmp_path, monkeypat
             model_folder("some/model")
         (tmp_path / name).write_text(index)
     assert model_folder("some/model?enable_thinking=false") == tmp_path
+
+
+@pytest.mark.parametrize("is_merged_on_gpu", [True, False])
+def test_gpu_keeps_a_small_update_or_warns(tmp_path, monkeypatch, caplog, is_merged_on_gpu):
+    name = "model.layers.0.mlp.up_proj.weight"
+    base = save(tmp_path / "base", make_network(intermediate_size=2048).bfloat16())
+    model = load_model(base, device="cpu")
+    start = model.network.state_dict()[name].clone()
+    add_adapter(model.network, 4, seed=0)
+    torch.nn.init.normal_(model.network.model.layers[0].mlp.up_proj.lora_B.default.weight, std=2e-4)
+    update = merged_state(model.network)[name] - start
+    model.save(tmp_path / "adapter")
+    for has_gpu in (is_merged_on_gpu, True):
+        monkeypatch.setattr(merging, "_is_for_gpu", lambda _, answer=has_gpu: answer)
+        merged = starting_model(str(tmp_path / "adapter"))
+    kept = load_model(merged, device="cpu").network.state_dict()[name].bfloat16() - start
+    share = float((kept * update).sum() / update.square().sum())
+    assert (share == pytest.approx(1, abs=0.05)) == is_merged_on_gpu
+    assert ("rounds a part" in caplog.text) != is_merged_on_gpu
