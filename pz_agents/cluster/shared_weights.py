@@ -14,7 +14,7 @@ import mmap
 import os
 import tempfile
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -32,7 +32,11 @@ def slots_of(network: Any, *, bfloat16: bool = False) -> Slots:
 
     With ``bfloat16``, float32 matrices have that type there.
     """
-    state = network.state_dict(keep_vars=True)
+    return assign_slots(network.state_dict(keep_vars=True), bfloat16=bfloat16)
+
+
+def assign_slots(state: Mapping[str, Tensor], *, bfloat16: bool = False) -> Slots:
+    """Do ``slots_of`` for some tensors, by name."""
     offsets: dict[int, int] = {}
     slots, end = [], 0
     for (name, dtype, shape), tensor in zip(layout_of(state), state.values(), strict=True):

@@ -42,7 +42,7 @@ from pz_agents.cluster.process_group import (
     open_store,
     own_address,
 )
-from pz_agents.cluster.shared_weights import SharedWeights, open_shared
+from pz_agents.cluster.shared_weights import SharedWeights, assign_slots, empty_file, open_shared
 from pz_agents.cluster.weights import Layout, Slots, layout_of
 from pz_agents.errors import is_out_of_memory
 from pz_agents.learner.batching import Step
@@ -92,6 +92,7 @@ class Rank:
         self._step: Step
         self._engines: Group | None = None
         self._shared: SharedWeights | None = None
+        self._packet: SharedWeights | None = None
         # Schedulers signal every process of a job, and the run then wants to save these shards.
         if threading.current_thread() is threading.main_thread():
             for stop in (signal.SIGTERM, signal.SIGHUP):
@@ -187,6 +188,18 @@ class Rank:
         updater = self._updater(name)
         updater.shards.write_state(updater.module, self._shared.distinct())
         torch.cuda.empty_cache()  # an engine on this GPU wakes next
+
+    def open_packet(self, path: str, slots: Slots) -> bool:
+        """Open shared memory for a few weights; return whether this machine has it."""
+        self._packet = open_shared(path, slots)
+        return self._packet is not None
+
+    def fill_packet(self, name: str) -> None:
+        """Copy this rank's shards into the open packet, and let go of it."""
+        packet, self._packet = self._packet, None
+        assert packet is not None
+        updater = self._updater(name)
+        updater.shards.write_state(updater.module, packet.distinct())
 
     def join_engines(self, arguments: list[Any]) -> str:
         """Make a ``Group`` with this rank's engines, if it has any; return why not, or ``""``."""
@@ -368,6 +381,29 @@ class Team:
             name: torch.cat([shard[name] for shard in shards]) if first.ndim else first
             for name, first in shards[0].items()
         }
+
+    def read_weights(self, updater: Updater, names: Sequence[str]) -> dict[str, Tensor]:
+        """Return whole weights, in the types of ``updater.module``.
+
+        They come through shared memory or, far more slowly, as the answers of calls.
+        """
+        weights = updater.read_tensors("weights", names)
+        if packet := self._share_packet(assign_slots(weights)):
+            self.ask("fill_packet", updater.name)
+            return packet.tensors
+        return self.gather(updater, "weights", names, weights[names[0]].dtype)
+
+    def _share_packet(self, slots: Slots) -> SharedWeights | None:
+        """Return memory that all ranks have opened; None on several machines, or without room."""
+        try:
+            with empty_file() as path:
+                packet = SharedWeights(path, slots)
+                if not all(self.ask("open_packet", path, slots)):
+                    return None
+            packet.allocate()
+        except OSError:
+            return None
+        return packet
 
     def scatter(self, updater: Updater, kind: str, tensors: Mapping[str, Tensor]) -> None:
         """Give every rank its shard of whole tensors; the reverse of ``gather``."""

@@ -97,9 +97,8 @@ class UpdaterState:
     def fetch_weights(self) -> None:
         """Copy what a team has learned into ``module``; without a team it is there already."""
         if self.team is not None:
-            dtype = next(iter(trained_weights(self.module).values())).dtype
             for names in self._packet_names():
-                self.write_tensors("weights", self.team.gather(self, "weights", names, dtype))
+                self.write_tensors("weights", self.team.read_weights(self, names))
 
     def read_tensors(self, kind: str, names: Sequence[str]) -> dict[str, Tensor]:
         """Return this process's part of some weights, or of what AdamW has for them so far.

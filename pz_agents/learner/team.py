@@ -41,6 +41,9 @@ class RankTeam(Protocol):
     ) -> dict[str, Tensor]:
         """Return whole tensors, joined from the ranks' shards."""
 
+    def read_weights(self, updater: Any, names: Sequence[str]) -> dict[str, Tensor]:
+        """Return whole weights, through shared memory where the ranks have it."""
+
     def scatter(self, updater: Any, kind: str, tensors: Mapping[str, Tensor]) -> None:
         """Give every rank its shard of whole tensors."""
 

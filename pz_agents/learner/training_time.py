@@ -121,17 +121,23 @@ def estimate_training(
         sampling = 0.0  # only the expert plays
     learning = forward * _count_passes(settings) * learns / LEARN_FLOPS / ranks
     adapter = _adapter_parameters(parameters, adapter_rank(settings.lora_rank))
-    if adapter or settings.weights == "files":
-        one_move = (4 * adapter or weights) / FILE_BYTES_PER_SECOND
-    else:
-        one_move = weights / SHARED_BYTES_PER_SECOND
-    moving = settings.steps * one_move if need.engines else 0.0
+    moving = _estimate_moving(parameters, settings, need)
     networks = 1 + bool(load_algorithm(settings.algorithm).critic)
     checkpoint = networks * _CHECKPOINT_BYTES * (adapter or parameters)
     checkpoint += (4 * adapter or weights) + (networks - 1) * weights  # the models' folders
     saving = math.ceil(settings.steps / settings.save_every) * checkpoint / DISK_BYTES_PER_SECOND
     overlaps = bool(settings.batches_ahead and need.engines and not need.shared)
     return TrainingTime(sampling, learning, moving, saving, overlaps)
+
+
+def _estimate_moving(parameters: float, settings: TrainSettings, need: Devices) -> float:
+    """Return the seconds in which new weights reach the engines, or else the run's process."""
+    if not need.engines and need.ranks <= 1:
+        return 0.0
+    adapter = _adapter_parameters(parameters, adapter_rank(settings.lora_rank))
+    by_files = need.engines and (adapter or settings.weights == "files")
+    speed = FILE_BYTES_PER_SECOND if by_files else SHARED_BYTES_PER_SECOND
+    return settings.steps * (4 * adapter or _WEIGHT_BYTES * parameters) / speed
 
 
 def estimate_passes(parameters: float, need: Devices, tokens: RunTokens) -> float:
@@ -151,7 +157,8 @@ def estimate_run(plan: Plan) -> float:
     need = _PlannedDevices(plan.gpus, plan.ranks, settings.engines, settings.colocate_all)
     workload = find_workload(plan.run_settings)
     if workload and workload.tokens:
-        return estimate_passes(parameters, need, workload.tokens)
+        moving = 0.0 if workload.is_frozen else _estimate_moving(parameters, settings, need)
+        return estimate_passes(parameters, need, workload.tokens) + moving
     episodes = settings.steps * settings.groups_per_step * settings.group_size
     turns = settings.max_turns
     reads = episodes * (plan.prompts.total(turns) if plan.prompts else turns * OBSERVATION_TOKENS)

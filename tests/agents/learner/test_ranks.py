@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 from unittest.mock import Mock
 
 import fleet_toy
@@ -363,6 +364,20 @@ def broadcast(sender, engines, version, skipped=None):
         calls[:] = [pool.submit(receive, engine) for engine in engines]
         sender.send(watch)
         return [call.result() for call in calls]
+
+
+@pytest.mark.parametrize("has_shared_memory", [True, False])
+def test_fetched_weights_take_shared_memory(
+    team, model, toy, tmp_path, monkeypatch, has_shared_memory
+):
+    (joined, _), _ = pairs(team, model, settings_of(model, toy))
+    folder = tmp_path if has_shared_memory else tmp_path / "absent"
+    monkeypatch.setattr("pz_agents.cluster.shared_weights.SHARED_MEMORY", folder)
+    with mock.patch.object(team, "gather", wraps=team.gather) as gather:
+        joined.take(joined.step_rows(random_rows(MANY)))
+    assert gather.called != has_shared_memory
+    weights = dict(joined.module.named_parameters())
+    torch.testing.assert_close(weights, team.gather(joined, "weights", [*weights]), atol=0, rtol=0)
 
 
 @pytest.mark.sweep_all_but("3")
