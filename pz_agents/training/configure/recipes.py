@@ -133,9 +133,11 @@ def _follow_study(run: Run) -> Iterator[Source]:
         study.pop("options", None)
     if not run.chosen.get("lora_rank"):  # a short run keeps its adapter, and that rate
         study |= _ALL_WEIGHTS
+    name, game = _read_game(run)
+    if not game:  # the study's budget is for its games; the rules of `auto` size the others
+        study = {key: study[key] for key in study if key not in ("steps", "groups_per_step")}
     yield cite(STUDY, study)
 
-    name, game = _read_game(run)
     has_own_format = any(given.get(key) for key in ("agent", "reward_function", "choose"))
     if not run.is_untrained or has_own_format or given.get("template", template) != template:
         yield cite(name, _select(game, ["steps"]))

@@ -214,7 +214,8 @@ def _fit_model(
         sources.append(choose_game_rules(run))
     if has_recipe:
         sources += follow_recipe(run, trainer)
-        if merge_sources(sources).values.keys() >= {"max_new_tokens", "max_turns", "learning_rate"}:
+        decided = {"max_new_tokens", "max_turns", "learning_rate", "steps"}
+        if merge_sources(sources).values.keys() >= decided:
             needs_rules = False
     return Recommendation(sources, needs_rules, has_recipe)
 

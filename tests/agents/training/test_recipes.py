@@ -31,8 +31,9 @@ GAMES = {
 RL = ("grpo", "opmd", "raft", "r3l")
 SIZES = ("0.5B", "1.5B", "7B")
 
+BUDGET = ("steps", "groups_per_step")
 DEPARTURES = {"verdict_episodes", "options.fill_groups"}
-OUTSIDE_THE_STUDY = {"template", "warmup_updates", "env_kwargs.admissible_mode"}
+OUTSIDE_THE_STUDY = {"template", "warmup_updates", "env_kwargs.admissible_mode", *BUDGET}
 
 
 def qwen(size):
@@ -75,6 +76,17 @@ def test_eight_cards_get_the_study(method, env):
         presets = f"r3l-study,{GAMES[env]},qwen2.5-{nearest},8x80gb-{nearest}"
         changed = differences(build(method, env, size, preset=presets), build(method, env, size))
         assert changed <= DEPARTURES | (OUTSIDE_THE_STUDY if env == ZORK else set())
+
+
+@pytest.mark.parametrize("env", [ZORK, LINE])
+def test_other_games_get_the_budget_of_auto(env):
+    assert set(BUDGET) <= set(build("r3l", env).auto_chosen)
+
+
+def test_plan_counts_the_weights_that_ranks_send():
+    planned = plan(build("priorzero"))
+    slower = plan(build("priorzero", steps=200, episodes_per_step=32))
+    assert estimate_run(slower) - estimate_run(planned) == pytest.approx(100 * 10, rel=0.1)
 
 
 def test_why_names_the_recipe_and_each_departure():
