@@ -54,7 +54,7 @@ def show_rows(
     except DataError as error:
         if not has_rows_with(error, WholeChatError):
             cause = f"Without a reward function, eval and RL cannot grade replies: {error}"
-            problems = [*problems, cause]
+            problems += (cause,)
     yield "\n" + ("\n".join(problems) or f"All rows can be used whole by {model}.")
 
 

@@ -191,7 +191,7 @@ class AnswerPrior(LanguagePrior):
             ],
         }
         try:
-            return _compile(self._template_text).render(values)
+            return str(_compile(self._template_text).render(values))
         except jinja2.TemplateError as error:
             raise ConfigError(
                 f"prompt_template {self._path}: {error}. It may use {', '.join(values)}"
