@@ -1,9 +1,11 @@
 """WebShop: find and buy the product that an instruction describes."""
 
+import contextlib
 from collections.abc import Mapping
 from pathlib import Path
 
 from pz_envs.datasets import named_file
+from pz_envs.errors import DataError
 from pz_envs.families import Download, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet, _Edition
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
 
@@ -23,6 +25,21 @@ def _missing_download(kwargs: Kwargs) -> Download | None:
     return None if is_here else Download(dataset.name)
 
 
+def _describe_built_in_shop() -> _Edition:
+    """Return the stand-in. Its remedy names a published shop that is here, if there is one."""
+    from pz_envs.webshop.sources import FULL, PUBLISHED
+
+    remedies = {
+        FULL: f"The full shop is here: set source={FULL}",
+        PUBLISHED: f"The shop of 1,000 products is here: set source={PUBLISHED}, goals=synthetic",
+    }
+    with contextlib.suppress(DataError):  # the built-in shop also plays with a wrong PZ_DATA
+        for source, remedy in remedies.items():
+            if _missing_download({"source": source}) is None:
+                return _BUILT_IN_SHOP._replace(remedy=remedy)
+    return _BUILT_IN_SHOP
+
+
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
     from pz_envs.webshop.sources import BUILT_IN, FULL, PUBLISHED, find_published
 
@@ -37,7 +54,7 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
 
     source = str(kwargs.get("source", BUILT_IN))
     if source == BUILT_IN:
-        return _BUILT_IN_SHOP
+        return _describe_built_in_shop()
     if source == PUBLISHED:
         note = "WebShop's shop of 1,000 products. Figures for its full shop do not apply."
         return _Edition("WebShop-1000", note, _REMEDY, is_published=True)

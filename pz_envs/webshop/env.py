@@ -19,7 +19,7 @@ from pz_envs._editions import warn_once
 from pz_envs._legacy.snapshots import is_same_shop_task
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
-from pz_envs.webshop import _BUILT_IN_SHOP
+from pz_envs.webshop import _describe_built_in_shop
 from pz_envs.webshop.expert import oracle_action, reader_action, without_price
 from pz_envs.webshop.goals import (
     GoalKind,
@@ -111,7 +111,7 @@ class WebShopEnv(TextEnv):
         self._goals = self._shop.goals(goals, price_seed)
         self._range = self._goals.in_split(split)
         if source == BUILT_IN:
-            warn_once(_BUILT_IN_SHOP)
+            warn_once(_describe_built_in_shop())
         self._sums = np.cumsum(self._goals.weights(self._range)) if draw == "faithful" else None
         self.task_range = self._range if draw == "uniform" else None
         self._name = f"webshop/{self._shop.name}/{goals}"
