@@ -32,7 +32,7 @@ def drop_new_fields(value: Any) -> Any:
         older = dataset._replace(files=dataset.files[:_MATH_FILES_OF_0_7], **_MATH_OF_0_7)
         value = replace(value, datasets=(older,))
     if value.datasets == ALFWORLD.datasets:
-        (dataset,) = value.datasets
+        dataset = value.datasets[0]
         unsized = tuple(DataFile(*file[:3]) for file in dataset.files)
         value = replace(value, datasets=(dataset._replace(files=unsized),))
     return value

@@ -1,11 +1,10 @@
 """ALFWorld: household tasks in text, from the published game files, in a native engine."""
 
 from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 from typing import get_args
 
-from pz_envs.alfworld.editions import GENERATED_EDITION, RELEASED_GAMES
+from pz_envs.alfworld.editions import ANNOTATIONS, GENERATED_EDITION, HUMAN_EDITION, RELEASED_GAMES
 from pz_envs.datasets import named_file
 from pz_envs.families import (
     Dataset,
@@ -28,23 +27,38 @@ def _missing(row: EnvRow) -> str | None:
 
 def _missing_download(kwargs: Kwargs) -> Download | None:
     from pz_envs.alfworld.games import Split, published
+    from pz_envs.alfworld.goals import find_goals
 
     split = kwargs["split"]
-    if kwargs.get("source") is not None or split not in get_args(Split) or published(split):
+    if kwargs.get("source") is not None or split not in get_args(Split):
         return None
-    return Download("alfworld", is_required=any(map(published, get_args(Split))))
+    is_human = kwargs.get("goals") == "human"
+    if published(split):
+        return Download("alfred") if is_human and find_goals(split) is None else None
+    return Download("alfworld", is_required=is_human or any(map(published, get_args(Split))))
 
 
-def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
+def _find_games() -> Mapping[str, Path]:
     from pz_envs.alfworld.games import Split, published
 
     archives = (published(split) for split in get_args(Split))
-    files = {path.name: path for path in archives if path is not None}
-    return files | named_file(kwargs.get("source"))
+    return {path.name: path for path in archives if path is not None}
+
+
+def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
+    from pz_envs.alfworld.goals import hash_goals
+
+    source = kwargs.get("source")
+    files: dict[str, Path | str] = {**_find_games(), **named_file(source)}
+    if kwargs.get("goals") == "human" and (digest := hash_goals(kwargs["split"], source)):
+        files["human goals"] = digest
+    return files
 
 
 def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None:
     source = kwargs.get("source")
+    if source is None and kwargs.get("goals") == "human":
+        return HUMAN_EDITION
     if source is None:
         # Files that only training played are listed as "train NAME".
         return None if any(not name.startswith("train ") for name in files) else GENERATED_EDITION
@@ -69,7 +83,7 @@ _GAMES = TaskSet(
         "72d08bda80cd0e5011b4ed991b38b3de7a9dbd7cade36101bb99cd7360726071",
         "14b708af82ecbbfa1aa4bc5acfa5acbd2d313d540a096aee76ec9b4b81b5724d",
     ),
-    find_files=partial(_played_files, {}),
+    find_files=_find_games,
     hash_tasks=_hash_tasks,
     folders=tuple(_ARCHIVE_HASHES),
     generated_with=("source", "generated"),
@@ -99,6 +113,13 @@ FAMILY = Family(
             "alfworld",
             "MIT",
             (RELEASED_GAMES,),
+        ),
+        Dataset(
+            "alfred",
+            "The goals that ALFRED's crowd workers wrote, for ALFWorld (goals=human; 72 MB)",
+            "alfred",
+            "MIT",
+            (ANNOTATIONS,),
         ),
     ),
     prompt=Prompt(

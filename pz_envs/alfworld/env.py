@@ -17,6 +17,7 @@ import numpy as np
 
 from pz_envs._legacy.snapshots import upgrade_household
 from pz_envs.alfworld.games import GENERATED, Game, Opened, Split, choose, load_games, open_game
+from pz_envs.alfworld.goals import Goals, check_not_generated, load_goals
 from pz_envs.alfworld.household import with_original_texts
 from pz_envs.alfworld.native import NOTHING, Household, Record
 from pz_envs.alfworld.reference import ReferenceHousehold
@@ -25,6 +26,8 @@ from pz_envs.errors import ConfigError, EnvError
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 
 EngineName = Literal["native", "reference"]
+
+_GOAL_PREFIX = "Your task is to: "
 
 _log = logging.getLogger(__name__)
 
@@ -44,6 +47,8 @@ class ALFWorldEnv(TextEnv):
         source: an archive or folder of ``game.tw-pddl`` files in place of the published ones, or
             ``"generated"``. ``reset(options={"index": i})`` picks a game by its place in the sorted
             list, else the seed does.
+        goals: ``"template"``, or ``"human"`` for the goals that ALFRED's crowd workers wrote. A
+            game has several of these, and the seed picks one.
         engine: ``"native"``, or ``"reference"`` for TextWorld's PDDL engine in a child process. A
             file that the native engine does not cover is played on the reference anyway.
         admissible_commands: whether ``info`` lists the commands that do something now.
@@ -53,11 +58,12 @@ class ALFWorldEnv(TextEnv):
 
     Raises:
         ConfigError: an argument is out of range.
-        DataError: the games are missing or broken.
+        DataError: the games or their human goals are missing or broken.
     """
 
     family: ClassVar[str] = "alfworld"
     can_snapshot: ClassVar[bool] = True
+    _human_goals: Goals | None = None
 
     def __init__(
         self,
@@ -65,6 +71,7 @@ class ALFWorldEnv(TextEnv):
         split: Split = "train",
         task_types: Sequence[str] | str | None = None,
         source: str | None = None,
+        goals: Literal["template", "human"] = "template",
         engine: EngineName = "native",
         admissible_commands: bool = True,
         verbatim: bool = False,
@@ -74,10 +81,16 @@ class ALFWorldEnv(TextEnv):
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         if engine not in get_args(EngineName):
             raise ConfigError(f"engine={engine!r}: allowed are {', '.join(get_args(EngineName))}")
+        if goals not in ("template", "human"):
+            raise ConfigError(f"goals={goals!r}: allowed are template, human")
+        if goals == "human":
+            check_not_generated(split, source)
         self._split = split
         self._verbatim = verbatim
         self._games = load_games(split, source)
         self._chosen = choose(self._games.games, task_types)
+        if goals == "human":
+            self._human_goals = load_goals(split, source, self._chosen)
         self.task_range = range(len(self._chosen))
         self._lists = admissible_commands
         self._engine: EngineName = engine
@@ -148,6 +161,10 @@ class ALFWorldEnv(TextEnv):
         self._task_id = f"alfworld/{self._split}/{game.name}"
         self._max_score = 1.0
         self._instruction = self._record.task
+        if self._human_goals is not None:
+            wordings = self._human_goals[game.name]
+            self._instruction = _GOAL_PREFIX + wordings[seed % len(wordings)]
+            observation = observation.partition(_GOAL_PREFIX)[0] + self._instruction
         self._extra["help"] = "help" in household.admissible()
         return self._outcome_of(household, observation)
 

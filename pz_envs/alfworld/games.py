@@ -43,11 +43,11 @@ GENERATED = "generated"
 """The ``source`` of procedural households."""
 
 _FILE = "game.tw-pddl"
-_SPLIT_FOLDERS = (*get_args(Split), "valid_train")  # the last is in ALFWorld's archive, unused
+SPLIT_FOLDERS = (*get_args(Split), "valid_train")  # the last is in ALFWorld's archive, unused
 _PROBLEM_KEY = b'"pddl_problem": "'
 _GENERATED_A_TYPE = {"train": 600, "valid_seen": 25, "valid_unseen": 25}
 # RuntimeError: what zipfile raises for a member that is encrypted or packed in an unknown way.
-_UNREADABLE = (
+UNREADABLE = (
     OSError,
     EOFError,
     tarfile.TarError,
@@ -146,7 +146,7 @@ def load_games(split: Split, source: str | None = None) -> Games:
         )
     path = path.resolve()
     folder = datasets.cache_dir() / "alfworld"
-    return _load(path, split, folder / f"{split}-{_fingerprint(path)}.games")
+    return _load(path, split, folder / f"{split}-{fingerprint(path)}.games")
 
 
 def missing_games(split: Split = "train") -> str | None:
@@ -268,9 +268,14 @@ def published(split: Split) -> Path | None:
     archive = datasets.find_file("alfworld", f"games_{split}.tar.xz")
     if archive is not None:
         return archive
-    root = os.environ.get("ALFWORLD_DATA") or "~/.cache/alfworld"
-    folder = Path(root).expanduser() / "json_2.1.1" / split
+    folder = original_folder(split)
     return folder if folder.is_dir() else datasets.find_file("alfworld", RELEASED_GAMES.name)
+
+
+def original_folder(split: Split) -> Path:
+    """Return where ``alfworld-download`` puts a split; the folder need not exist."""
+    root = os.environ.get("ALFWORLD_DATA") or "~/.cache/alfworld"
+    return Path(root).expanduser() / "json_2.1.1" / split
 
 
 def hash_games(paths: Iterable[Path]) -> TaskHashes:
@@ -282,13 +287,13 @@ def hash_games(paths: Iterable[Path]) -> TaskHashes:
     tasks, solutions = set(), set()
     for path in paths:
         try:
-            for member, content in _members(path):
+            for member, content in read_members(path):
                 name, game = member.split("/")[-4:-1], json.loads(content)
                 if name[:1] != ["valid_train"] and game.get("solvable", True):
                     texts = (game["pddl_domain"], game["grammar"], game["pddl_problem"])
                     tasks.add(_hash_texts([*name, *texts]))
                     solutions.add(_hash_texts([*name, *(game.get("walkthrough") or ())]))
-        except (*_UNREADABLE, ValueError, KeyError, TypeError, AttributeError) as error:
+        except (*UNREADABLE, ValueError, KeyError, TypeError, AttributeError) as error:
             raise DataError(f"{path} cannot be read as ALFWorld's games ({error!r})") from error
     return TaskHashes(_hash_texts(sorted(tasks)), _hash_texts(sorted(solutions)))
 
@@ -297,10 +302,10 @@ def _hash_texts(texts: Iterable[str]) -> str:
     return hashlib.sha256("\0".join(texts).encode()).hexdigest()
 
 
-def _fingerprint(path: Path) -> str:
+def fingerprint(path: Path, file_name: str = _FILE) -> str:
     """Return a digest that changes with the source: sizes and times, not contents."""
     digest = hashlib.blake2b(str(path).encode("utf-8", "surrogateescape"), digest_size=12)
-    files = sorted(path.rglob(_FILE)) if path.is_dir() else [path]
+    files = sorted(path.rglob(file_name)) if path.is_dir() else [path]
     for file in files:
         status = file.stat()
         line = f"\n{file}\0{status.st_size}\0{status.st_mtime_ns}"
@@ -313,12 +318,12 @@ def _build(path: Path, split: Split, cached: Path) -> None:
     records: dict[str, bytes] = {}
     texts: dict[str, int] = {}
     try:
-        for member, content in _members(path, set(_SPLIT_FOLDERS) - {split}):
+        for member, content in read_members(path, set(SPLIT_FOLDERS) - {split}):
             name = "/".join(member.split("/")[-3:-1])
             record = _encode_record(path, member, content, texts)
             if record is not None:
                 records[name] = _compress(record)
-    except _UNREADABLE as error:
+    except UNREADABLE as error:
         raise DataError(
             f"{path} cannot be read as an archive of ALFWorld games ({error}). It may be cut "
             "short: fetch it again"
@@ -374,15 +379,17 @@ def _cut_problem(content: bytes) -> tuple[bytes, bytes]:
     return head + key + quote + rest, b'"%b"' % problem
 
 
-def _members(path: Path, skipped: Container[str] = ()) -> Iterator[tuple[str, bytes]]:
-    """Yield name and content of the game files of a folder or archive, but ``skipped`` splits."""
+def read_members(
+    path: Path, skipped: Container[str] = (), file_name: str = _FILE
+) -> Iterator[tuple[str, bytes]]:
+    """Yield name and content of each ``file_name`` in ``path``, except in ``skipped`` splits."""
 
     def is_wanted(name: str) -> bool:
         parts = name.split("/")
-        return parts[-1] == _FILE and (len(parts) < 4 or parts[-4] not in skipped)
+        return parts[-1] == file_name and (len(parts) < 4 or parts[-4] not in skipped)
 
     if path.is_dir():
-        for file in sorted(path.rglob(_FILE)):
+        for file in sorted(path.rglob(file_name)):
             if is_wanted(file.as_posix()):
                 yield file.as_posix(), file.read_bytes()
     elif zipfile.is_zipfile(path):

@@ -359,7 +359,7 @@ def test_a_second_start_reads_only_the_cache(
     load_games("train", str(folder))
     games._load.cache_clear()
     with monkeypatch.context() as patch:
-        patch.setattr(games, "_members", None)
+        patch.setattr(games, "read_members", None)
         assert len(load_games("train", str(folder)).games) > 0
     (cached,) = (tmp_path / "cache" / "alfworld").iterdir()
     games._load.cache_clear()

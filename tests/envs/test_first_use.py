@@ -213,7 +213,7 @@ def archive(server, monkeypatch):
             name = f"json_2.1.1/{split}/pick_and_place_simple-Mug/{split}/game.tw-pddl"
             bundle.writestr(name, json.dumps(game))
     server.content = buffer.getvalue()
-    (dataset,) = pz_envs.families()["alfworld"].datasets
+    dataset = pz_envs.families()["alfworld"].datasets[0]
     sha256 = hashlib.sha256(server.content).hexdigest()
     file = dataset.files[0]._replace(url=server.url, sha256=sha256, size=None)
     served = {"alfworld": dataset._replace(files=(file,))}
