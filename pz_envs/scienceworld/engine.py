@@ -168,6 +168,11 @@ class Simulator:
         with self._turn("look"):
             return str(self.link.call(self._server, "freeActionLook"))
 
+    def describe_inventory(self) -> str:
+        """Return the answer to the command ``inventory``, without taking a turn."""
+        with self._turn("inventory"):
+            return str(self.link.call(self._server, "freeActionInventory"))
+
     def describe_task(self) -> str:
         """Return the answer to the command ``task``, without taking a turn."""
         with self._turn("task"):

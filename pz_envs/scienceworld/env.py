@@ -14,9 +14,11 @@ import numpy as np
 
 from pz_envs.errors import ConfigError
 from pz_envs.scienceworld.engine import Answer, Simulator, gold_actions
+from pz_envs.scienceworld.experiment_list import list_experiment_commands
 from pz_envs.scienceworld.heap import DEFAULT_HEAP_MB
 from pz_envs.scienceworld.short_list import list_commands, read_focus, read_options
 from pz_envs.scienceworld.tasks import Split, Task, episodes, simplification_text, split_in
+from pz_envs.seeding import task_at
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 
 MAX_LENGTH = 200
@@ -50,14 +52,17 @@ class ScienceWorldEnv(TextEnv):
             The first three are official; the fork splits are R3L's. ``reset(options={"index": i})``
             picks an episode by its place in the split, else the seed does.
         partition: ``"official"``, or ``"fork"``, with which ``train`` and ``test`` are R3L's.
+        draw: a seed picks any ``"variation"``, or a ``"task"`` first, so that tasks weigh the same.
+            Small tasks then repeat their variations, and an evaluation cannot play ``all``.
         scoring: ``"final"``, or ``"best"`` for the highest points so far, also after a fatal
             mistake. With ``"best"`` no reward is negative, and those of a win add up to 1.
         simplifications: ``"easy"``, or some of ``teleportAction``, ``openDoors``,
             ``openContainers``, ``selfWateringFlowerPots``, ``noElectricalAction``.
         admissible_commands: list all valid commands in ``info``: thousands, at tens of
             milliseconds a step.
-        admissible_mode: ``"all"``, or ``"short"`` for about 25 commands that walk and carry. They
-            are read from the room's description, and depend on neither the task nor its solution.
+        admissible_mode: ``"all"``, ``"experiments"`` (about 50 commands), or ``"short"`` (about 25,
+            which only walk and carry). The last two are read from what the player can see, and
+            depend on neither the task nor its solution.
         heap_mb: Java's heap limit in MiB; an environment takes about 13. All environments of a
             process share it. Training and evaluation raise it where they open more.
         timeout_s: seconds allowed for one engine call. Then the engine's process is killed.
@@ -78,10 +83,11 @@ class ScienceWorldEnv(TextEnv):
         *,
         split: Split = "train",
         partition: Literal["official", "fork"] = "official",
+        draw: Literal["variation", "task"] = "variation",
         scoring: Literal["final", "best"] = "final",
         simplifications: str | Sequence[str] = (),
         admissible_commands: bool = False,
-        admissible_mode: Literal["all", "short"] = "all",
+        admissible_mode: Literal["all", "short", "experiments"] = "all",
         heap_mb: int = DEFAULT_HEAP_MB,
         timeout_s: float = 60.0,
         verbatim: bool = False,
@@ -94,20 +100,29 @@ class ScienceWorldEnv(TextEnv):
                 f"heap_mb={heap_mb}, timeout_s={timeout_s}: allowed are 64 MiB and more, and "
                 "timeouts above 0"
             )
-        if admissible_mode not in ("all", "short"):
-            raise ConfigError(f"admissible_mode={admissible_mode!r}: allowed are all, short")
+        if admissible_mode not in ("all", "short", "experiments"):
+            raise ConfigError(
+                f"admissible_mode={admissible_mode!r}: allowed are all, short, experiments"
+            )
+        if draw not in ("variation", "task"):
+            raise ConfigError(f"draw={draw!r}: allowed are variation, task")
         if scoring not in ("final", "best"):
             raise ConfigError(f"scoring={scoring!r}: allowed are final, best")
         self._keeps_best = scoring == "best"
         self._episodes = episodes(task, split_in(partition, split))
-        self.task_range = range(len(self._episodes))
+        indices: dict[Task, list[int]] = {}
+        for index, (entry, _) in enumerate(self._episodes):
+            indices.setdefault(entry, []).append(index)
+        self._indices_by_task = list(indices.values())
+        if draw == "variation" or len(indices) == 1:
+            self.task_range = range(len(self._episodes))
         self._simplifications = {
-            entry.name: simplification_text(simplifications, entry)
-            for entry in dict.fromkeys(entry for entry, _ in self._episodes)
+            entry.name: simplification_text(simplifications, entry) for entry in indices
         }
         self._verbatim = verbatim
         self._lists = admissible_commands
-        self._is_short = admissible_mode == "short"
+        self._list_mode = admissible_mode
+        self._forms: tuple[str, ...] = ()
         self._focus: str | None = None
         self._heap_mb = heap_mb
         self._timeout_s = timeout_s
@@ -120,6 +135,14 @@ class ScienceWorldEnv(TextEnv):
     def __len__(self) -> int:
         """Return how many episodes the split has."""
         return len(self._episodes)
+
+    def task_options(self, seed: int) -> dict[str, int]:
+        """Return a seed's index. With ``draw="task"``, successive seeds take the tasks in turn."""
+        if self.task_range is not None:
+            return super().task_options(seed)
+        task_count = len(self._indices_by_task)
+        indices = self._indices_by_task[task_at(seed, task_count)]
+        return {"index": indices[task_at(seed // task_count, len(indices))]}
 
     def expert_action(self) -> str | None:
         """Return the next command of the engine's own solution while the episode has followed it.
@@ -165,6 +188,7 @@ class ScienceWorldEnv(TextEnv):
         task, variation = self._playing = self._episodes[index]
         self._simulator.load(task.name, variation, self._simplifications[task.name])
         description, actions, answer = self._simulator.begin()
+        self._forms = actions
         self._history = []
         self._focus = None
         self._points, self._paid = answer.points, 0
@@ -191,9 +215,15 @@ class ScienceWorldEnv(TextEnv):
         return self._outcome_of(self._simulator, answer)
 
     def _list_commands(self, simulator: Simulator, answer: str) -> tuple[str, ...]:
-        if not self._is_short:
+        if self._list_mode == "all":
             return simulator.commands()
-        return read_options(answer) or list_commands(simulator.look(), self._focus)
+        if options := read_options(answer):
+            return options
+        room = simulator.look()
+        if self._list_mode == "short":
+            return list_commands(room, self._focus)
+        inventory = simulator.describe_inventory()
+        return list_experiment_commands(room, inventory, self._focus, self._forms)
 
     def _count_points(self, points: int) -> int:
         """Take the engine's points, and return how many of them this step is paid."""

@@ -27,11 +27,15 @@ def read_options(answer: str) -> tuple[str, ...]:
     return tuple(_OPTION.findall(answer)) if answer.startswith("Ambiguous request") else ()
 
 
+def list_door_commands(room: str) -> list[str]:
+    """Return, for each door of the description ``room``, the command to open it or go through."""
+    doors = _DOOR.findall(room)
+    return [f"go to {name}" if state == "open" else f"open door to {name}" for name, state in doors]
+
+
 def list_commands(room: str, focus: str | None) -> tuple[str, ...]:
     """Return the commands for the description ``room``, with ``focus`` as the thing to carry."""
-    commands = ["look around"]
-    for name, state in _DOOR.findall(room):
-        commands.append(f"go to {name}" if state == "open" else f"open door to {name}")
+    commands = ["look around", *list_door_commands(room)]
     things = _THING.findall(room)
     commands += [f"focus on {name}" for name, _ in things]
     if focus is not None:

@@ -569,3 +569,59 @@ def test_best_scoring_pays_a_win_whole_and_keeps_progress(house: ScienceWorldEnv
     _, reward, terminated, _, info = env.step("focus on air")
     assert (reward, terminated, info["score"], info["success"]) == (0, True, gain, False)
     env.close()
+
+
+_BOIL = (
+    "open door to kitchen; go to kitchen; open cupboard; pick up metal pot; "
+    "move metal pot to sink; activate sink; deactivate sink; focus on water; "
+    "move metal pot to stove; activate stove; wait; wait"
+)
+_POWER = (
+    "teleport to workshop; focus on red light bulb; "
+    "connect red light bulb anode to battery cathode; "
+    "connect red light bulb cathode to battery anode"
+)
+_MIX = (
+    "teleport to art studio; pour blue paint into jug; pour yellow paint into jug; mix jug; "
+    "focus on green paint"
+)
+
+
+@java
+@pytest.mark.parametrize(
+    ("task", "simplifications", "script"),
+    [
+        ("boil", "", _BOIL),
+        ("power-component", "easy", _POWER),
+        ("chemistry-mix-paint-secondary-color", "easy", _MIX),
+    ],
+    ids=["state", "circuit", "mixture"],
+)
+def test_listed_commands_win_an_experiment(task: str, simplifications: str, script: str) -> None:
+    lists: dict[str, Any] = {"admissible_commands": True, "admissible_mode": "experiments"}
+    with ScienceWorldEnv(task, simplifications=simplifications, **lists) as env:
+        _, info = env.reset(options={"index": 0})
+        steps = []
+        for command in script.split("; "):
+            assert command in info["admissible_commands"]
+            observation, *_, info = env.step(command)
+            steps.append(observation)
+        assert info["success"]
+    with ScienceWorldEnv(task, simplifications=simplifications) as unlisted:
+        unlisted.reset(options={"index": 0})
+        assert [unlisted.step(command)[0] for command in script.split("; ")] == steps
+
+
+def test_draw_by_task_weighs_tasks_equally() -> None:
+    env, pairs = ScienceWorldEnv(draw="task"), episodes(None, "train")
+    drawn = {pairs[env.task_options(seed)["index"]] for seed in range(7, 7 + 4 * len(TASKS))}
+    assert sorted(task.name for task, _ in drawn) == sorted([*TASKS] * 4)
+
+
+def test_draw_changes_nothing_in_one_task() -> None:
+    assert ScienceWorldEnv("boil", draw="task").task_range == ScienceWorldEnv("boil").task_range
+
+
+def test_unknown_draw_is_refused() -> None:
+    with pytest.raises(ConfigError, match="variation, task"):
+        ScienceWorldEnv(draw="even")
