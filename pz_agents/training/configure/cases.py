@@ -103,6 +103,27 @@ def narrow_tasks(given: Mapping[str, Any], model: str | None) -> dict[str, Any]:
     return dict(read_table()["easy_tasks"].get(catalog.find(given["env"]).id, {}))
 
 
+def choose_whole_set(
+    given: Mapping[str, Any], model: str | None, *, chooses_tasks: bool
+) -> dict[str, Any]:
+    """Return the arguments for training on all tasks of a game in the table's `whole_set`.
+
+    A run that has another list of commands gets none. A matrix (not ``chooses_tasks``), a named
+    model and an earlier run decide their own list.
+    """
+    if given.get("envs") or given.get("datasets"):
+        return {}
+    arguments = dict(read_table()["whole_set"].get(catalog.find(given["env"]).id, {}))
+    kwargs = given.get("env_kwargs", {})
+    if not arguments or kwargs.get("task") or kwargs.get("admissible_commands") is False:
+        return {}
+    if chooses_tasks and not model and not given.get("start_from"):
+        kwargs = {**arguments, **kwargs}
+    if given.get("eval_episodes") == "all":  # needs each variation once
+        del arguments["draw"]
+    return arguments if kwargs.get("admissible_mode") == arguments["admissible_mode"] else {}
+
+
 def find_start(games: list[Game]) -> Start | None:
     """Return the first bundled start that is for all of ``games``."""
 

@@ -29,6 +29,7 @@ from pz_agents.training.configure.cases import (
     ADAPTER_RANK,
     TRIALS,
     Start,
+    choose_whole_set,
     explain,
     find_model,
     find_start,
@@ -92,6 +93,8 @@ def recommend(
     if record is None and (tasks := narrow_tasks(given, model)):
         sources.append(explain("tasks that small models can learn", {"env_kwargs": tasks}))
         given = {**given, "env_kwargs": tasks}
+    if arguments := choose_whole_set(given, model, chooses_tasks=record is None):
+        sources.append(explain("for learning all of this game's tasks", {"env_kwargs": arguments}))
 
     games = list_games(given, trainer)
     traits = [probe_traits(env, kwargs) for env, kwargs in games]

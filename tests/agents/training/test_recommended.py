@@ -126,6 +126,34 @@ def test_short_lists_only_where_they_can_win():
     assert not build("unizero", "pz/ScienceWorld-Boil-v0").env_kwargs
 
 
+@pytest.mark.parametrize(
+    ("kwargs", "given", "added"),
+    [
+        ({"simplifications": "easy"}, {}, {"admissible_mode": "experiments", "draw": "task"}),
+        ({"admissible_mode": "experiments"}, {"model": "mini"}, {"draw": "task"}),
+        ({"draw": "variation"}, {}, {"admissible_mode": "experiments"}),
+        ({"admissible_mode": "short"}, {}, {}),
+        ({"task": "boil"}, {}, {}),
+    ],
+)
+def test_all_of_scienceworld_gets_experiments_by_task(kwargs, given, added):
+    settings = build("priorzero", "pz/ScienceWorld-v0", env_kwargs=kwargs, **given)
+    assert settings.env_kwargs == kwargs | added
+
+
+@pytest.mark.parametrize(("mode", "draw"), [(None, None), ("short", None), ("experiments", "task")])
+def test_matrix_keeps_its_scienceworld_list(mode, draw):
+    row = {
+        "algorithms": ["drrn"],
+        "environments": ["pz/ScienceWorld-v0"],
+        "env_kwargs": {"admissible_mode": mode} if mode else {},
+        "train": {"preset": "recommended", "steps": 1},
+    }
+    spec = expand(Matrix(name="m", rows=[row]))[0]
+    kwargs = training_settings(spec).env_kwargs
+    assert (kwargs.get("admissible_mode"), kwargs.get("draw")) == (mode, draw)
+
+
 def test_bundled_model_explores_more_in_a_new_game():
     new, known = build("raft"), build("raft", "pz/ALFWorld-v0")
     assert new.temperature > known.temperature == 1
