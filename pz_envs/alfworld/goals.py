@@ -12,6 +12,7 @@ import functools
 import hashlib
 import json
 import lzma
+import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, get_args
@@ -39,6 +40,7 @@ Goals = Mapping[str, tuple[str, ...]]
 
 _FILE = "traj_data.json"
 _EXTRACT = "human_goals.json.xz"
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _REMEDY = "pz-envs data get alfred"
 
 
@@ -175,5 +177,5 @@ def _clean_wordings(wordings: Any) -> tuple[str, ...]:
     """Return the wordings that are not blank, each on one line and without control characters."""
     if not isinstance(wordings, list) or not all(isinstance(text, str) for text in wordings):
         raise ValueError(f"goals must be a list of texts; got {wordings!r:.60}")
-    lines = ("".join(filter(str.isprintable, " ".join(text.split()))) for text in wordings)
+    lines = (" ".join(_CONTROL.sub(" ", text).split()) for text in wordings)
     return tuple(filter(None, lines))
