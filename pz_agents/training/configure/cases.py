@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents._legacy.old_configs import IN_EVERY_STORED_RUN
 from pz_agents.config import merge_settings
 from pz_agents.methods import METHODS
 from pz_agents.models._specs import SPECIALISTS
@@ -103,21 +104,19 @@ def narrow_tasks(given: Mapping[str, Any], model: str | None) -> dict[str, Any]:
     return dict(read_table()["easy_tasks"].get(catalog.find(given["env"]).id, {}))
 
 
-def choose_whole_set(
-    given: Mapping[str, Any], model: str | None, *, chooses_tasks: bool
-) -> dict[str, Any]:
+def choose_whole_set(given: Mapping[str, Any], *, chooses_list: bool) -> dict[str, Any]:
     """Return the arguments for training on all tasks of a game in the table's `whole_set`.
 
-    A run that has another list of commands gets none. A matrix (not ``chooses_tasks``), a named
-    model and an earlier run decide their own list.
+    A run with another list of commands gets none. Without ``chooses_list``, or after an earlier
+    run, ``given`` must name the list. A stored run's settings stay as they are.
     """
-    if given.get("envs") or given.get("datasets"):
+    if given.get("envs") or given.get("datasets") or given.keys() >= IN_EVERY_STORED_RUN:
         return {}
     arguments = dict(read_table()["whole_set"].get(catalog.find(given["env"]).id, {}))
     kwargs = given.get("env_kwargs", {})
     if not arguments or kwargs.get("task") or kwargs.get("admissible_commands") is False:
         return {}
-    if chooses_tasks and not model and not given.get("start_from"):
+    if chooses_list and not given.get("start_from"):
         kwargs = {**arguments, **kwargs}
     if given.get("eval_episodes") == "all":  # needs each variation once
         del arguments["draw"]

@@ -93,7 +93,8 @@ def recommend(
     if record is None and (tasks := narrow_tasks(given, model)):
         sources.append(explain("tasks that small models can learn", {"env_kwargs": tasks}))
         given = {**given, "env_kwargs": tasks}
-    if arguments := choose_whole_set(given, model, chooses_tasks=record is None):
+    has_model = bool(model) or (model == "" and not route.has_warm_start)
+    if arguments := choose_whole_set(given, chooses_list=record is None and not has_model):
         sources.append(explain("for learning all of this game's tasks", {"env_kwargs": arguments}))
 
     games = list_games(given, trainer)

@@ -141,6 +141,17 @@ def test_all_of_scienceworld_gets_experiments_by_task(kwargs, given, added):
     assert settings.env_kwargs == kwargs | added
 
 
+def test_mini_science_keeps_its_list():
+    kwargs = {"simplifications": "easy"}
+    assert build("grpo", "pz/ScienceWorld-v0", env_kwargs=kwargs).env_kwargs == kwargs
+
+
+def test_stored_settings_keep_their_scienceworld_list():
+    kwargs = {"simplifications": "easy"}
+    stored = build("drrn", "pz/ScienceWorld-v0").resolved() | {"env_kwargs": kwargs}
+    assert build_settings(stored, "test").env_kwargs == kwargs
+
+
 @pytest.mark.parametrize(("mode", "draw"), [(None, None), ("short", None), ("experiments", "task")])
 def test_matrix_keeps_its_scienceworld_list(mode, draw):
     row = {
