@@ -5,12 +5,13 @@ import runpy
 import sys
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from tool_chats import PlannedModel, ask, calling, write_rows
 
 import pz_agents
-from pz_agents.sdk import load_agent
+from pz_agents.sdk import Turn, check_agent, load_agent
 from pz_envs import datasets
 from tests.support.strict_server import Refused, StrictServer
 
@@ -85,3 +86,14 @@ def test_gepa_finds_the_advice_that_a_model_needs(run_example, monkeypatch):
         monkeypatch.setattr(sys, "argv", ["gepa_prompt.py", api.spec])
         small = {"episodes_per_step": 8, "verdict_episodes": 32, "agent_kwargs": {"episodes": 80}}
         assert run_example("gepa_prompt.py", **small)["policy"].verdict.learned
+
+
+def test_restating_agent_passes_on_a_known_instruction():
+    restating = runpy.run_path(str(EXAMPLES / "restating_agent.py"))["Restating"]
+    agent = restating("random", encoder="spelling", games=30)
+    check_agent(agent, "pz/ALFWorld-v0")
+    known = agent.known[0]
+    goal = known.replace(": ", ": Please ").replace(" in ", " inside the ")
+    agent.player = SimpleNamespace(act=list)
+    (turn,) = agent.act([Turn(None, 0, f"A room. {goal}", {"instruction": goal}, 0.0, 0)])
+    assert (turn.observation, turn.info) == (f"A room. {known}", {"instruction": known})
