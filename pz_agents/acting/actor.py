@@ -42,6 +42,9 @@ Mode = Literal["wm", "both", "llm"]
 
 _NO_COMMANDS = ("look",)
 
+RANDOM_PLAY = "random"
+"""The statistic that is 1 in each turn of a training episode that is played at random."""
+
 _VISIT_BYTES = 48
 """Of the hash of a visit, which is written as words of two bytes."""
 
@@ -106,9 +109,11 @@ class BaseActor:
     Attributes:
         game: the kind of the environment; whoever steps that sets it.
         proposer: whoever steps the environment lets it complete each ``info`` for ``position``.
+        random_share: the chance that it plays a training episode at random, if it can do that.
     """
 
     proposer: ListProposer | None = None
+    random_share = 0.0
 
     plays_inline: ClassVar[bool] = False
     """Whether it gains nothing from batches, so that one episode after another is faster."""

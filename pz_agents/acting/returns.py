@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -26,6 +27,32 @@ class RewardScore:
         self._total += learned_reward(reward, info["score"] - self._score)
         self._score = info["score"]
         return {**info, "score": self._total}
+
+
+@dataclass(slots=True)
+class BestReturns:
+    """The highest return of a game's wins, and of its other episodes; None without one.
+
+    has_prize: whether the last turn of some win has paid more than 0 and than its mean turn.
+    """
+
+    win: float | None = None
+    other: float | None = None
+    has_prize: bool = False
+
+    def add(self, rewards: Sequence[float], *, won: bool) -> None:
+        """Add an episode."""
+        total = round(sum(rewards), 9)
+        if won:
+            self.win = total if self.win is None else max(self.win, total)
+            self.has_prize |= rewards[-1] > max(total / len(rewards), 0) + 1e-9
+        else:
+            self.other = total if self.other is None else max(self.other, total)
+
+    @property
+    def wins_pay(self) -> bool:
+        """Whether to seek wins. It is false where the rewards, say negated ones, punish them."""
+        return self.has_prize or self.win is None or self.other is None or self.win >= self.other
 
 
 def lead_z(first: NDArray[np.float64], second: NDArray[np.float64]) -> float:

@@ -4,7 +4,8 @@
 
 Q is the value backed up in the episode's graph, as a share of the range of returns. The policy
 does not count where a plan decides. Training is ε-greedy around a softmax of the scores. In a fixed
-game the kept graph explores, and a held-out episode follows the best known route.
+game the kept graph explores, and a held-out episode follows the best known route. Where states
+recur it explores too, and a held-out episode follows it wherever it knows a win.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics
+from pz_agents.acting.actor import RANDOM_PLAY, Choice, Position, PriorActor, prior_metrics
 from pz_agents.acting.returns import learned_reward
 from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import AgentError
 from pz_agents.planner.checks import check_searchable
 from pz_agents.planner.graph import Edge, Graph, Node
-from pz_agents.planner.kept_graph import KeptGraph, Route, checksum
+from pz_agents.planner.kept_graph import KeptGraph, Key, Route, checksum, hash_key, make_key
 from pz_agents.planner.mcts import BlindModel, search_tree
 from pz_agents.planner.notes import describe_move, describe_root
 from pz_agents.planner.partial_credit import is_paid_defeat
@@ -50,23 +51,30 @@ _SPREADS = (0.2, 1.5)
 """The least and the greatest range of scores that the temperature is relative to."""
 
 _TIE_BREAK = 1e-6
+_GRAPH_SHARE = 2 / 3
 
 
 @dataclass(slots=True)
 class Exploration:
     """How a training episode explores. The defaults are those of a held-out episode.
 
+    argument_epsilon: the chance of a random command with the verb of the chosen one.
     value_floor: lower values count as this one.
     uses_policy: half of the episodes do without, so that the policy does not only imitate itself.
     optimism: the level at which it follows the kept graph; None: it does not.
     is_greedy: whether it has so far played as a held-out episode would, but for the temperature.
+    is_random: whether all its commands are drawn uniformly.
+    is_by_scores: whether the scores decide it, so that its return measures them.
     """
 
     epsilon: float = 0.0
+    argument_epsilon: float = 0.0
     value_floor: float = -math.inf
     uses_policy: bool = True
     optimism: int | None = None
     is_greedy: bool = True
+    is_random: bool = False
+    is_by_scores: bool = True
 
 
 @dataclass(slots=True, eq=False)
@@ -93,6 +101,12 @@ class Play:
     has_moved: bool = False
     end: Position | None = None
 
+    @property
+    def key(self) -> Key:
+        """Its node in the kept graph."""
+        gains = sum(reward > 0 for reward in self.episode.rewards)
+        return make_key(self.node.state, self.episode.lists[-1], gains)
+
     def follow_last_command(self, *, is_deterministic: bool) -> None:
         """Move to the last state's node. Only now is it known whether the episode has ended."""
         episode = self.episode
@@ -114,7 +128,7 @@ class PlannerActor(PriorActor):
 
     Attributes:
         finished: the training episodes that have ended, with their graphs.
-        kept_graph: what training episodes explore by, in a fixed game.
+        kept_graph: what training episodes explore by, if the game has one.
     """
 
     def __init__(
@@ -178,13 +192,28 @@ class PlannerActor(PriorActor):
         if profile.is_sparse and profile.lacks_gains:
             # Where failed attempts are punished, the critic learns to make none before one wins.
             how.value_floor = -profile.low if tuning.ignore_losses else -math.inf
+            if tuning.seek_wins and how.value_floor > 0 and stream.random() < 0.5:
+                how.value_floor = 0.0  # high costs would lift the floor above the value of a win
         how.uses_policy = stream.random() < 0.5
         how.is_greedy = not profile.is_sparse
-        if self.kept_graph is not None:
+        # One lucky argument wins some tasks, and ε alone would hardly ever try the others.
+        if tuning.vary_arguments and stream.random() < tuning.vary_arguments * (
+            1 - profile.win_rate
+        ):
+            how.argument_epsilon = stream.random()
+        graph = self.kept_graph
+        if graph is not None and graph.has_many_starts:
+            # The networks get more episodes as they win, since they alone play new states.
+            if stream.random() < _GRAPH_SHARE * (1 - profile.win_rate):
+                how.optimism = int(stream.integers(2))
+                how.is_greedy = how.is_by_scores = False
+        elif graph is not None:
             # A third returns to some turn of the best route and explores there, as in Go-Explore.
             how.optimism = (0, 1, None)[stream.integers(3)]
             end = int(stream.integers(2 * len(play.route) + 1)) if how.optimism is None else 0
             play.route = play.route[:end]
+        if self.random_share and how.optimism is None and stream.random() < self.random_share:
+            play.exploration = Exploration(epsilon=1.0, is_random=True, is_by_scores=False)
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
         """Note whether the game has ended the episode."""
@@ -214,7 +243,7 @@ class PlannerActor(PriorActor):
             play.graph.imagined_steps = 0
             if play.route and play.route[0][0] != checksum(play.episode.observations[-1]):
                 play.route = []
-            if not play.route:
+            if not (play.route or play.exploration.is_random):
                 env = self._steps[position.slot][0]
                 roots.append(Root(play.graph, play.node, play.history, env, self._explore))
         policy.evaluate(play.node for play in plays)
@@ -277,17 +306,26 @@ class PlannerActor(PriorActor):
         if play.route:
             (_, command), play.route = play.route[0], play.route[1:]
             return [name == command for name in commands] if command in commands else None
+        if known_command := self._find_known_win(play):
+            return [name == known_command for name in commands]
         if self.kept_graph is None or play.exploration.optimism is None:
             return None
-        gains = sum(reward > 0 for reward in play.episode.rewards)
-        key = (play.node.state.observation, frozenset(commands), gains)
-        known = self.kept_graph.find_values(key, play.exploration.optimism)
+        known = self.kept_graph.find_values(play.key, play.exploration.optimism)
         if known is None:
             return None
         # The graph does not change within a step, so a repeat is penalized by any value's range.
         values = np.array([known[command] for command in commands])
         values -= self._penalize(play, commands, 1.0) * (np.ptp(values) + _TIE_BREAK)
         return list(values >= values.max() - _TIE_BREAK / 2)
+
+    def _find_known_win(self, play: Play) -> str | None:
+        """Return the command with which a held-out episode follows the kept graph to a win."""
+        if self._explore or not (self._policy.known_wins and self._settings.plans):
+            return None
+        command, last_turn = self._policy.known_wins.get(hash_key(play.key), (None, -1))
+        # Its ways have no loops, so a state that comes again has proved it wrong.
+        is_loop = play.node.state[:2] in (state[:2] for state in play.states[:-1])
+        return command if len(play.episode.commands) <= last_turn and not is_loop else None
 
     def _advance(
         self, play: Play, command: str, reward: float, observation: str, commands: tuple[str, ...]
@@ -324,6 +362,9 @@ class PlannerActor(PriorActor):
         elif allowed is not None:
             scores = np.where(allowed, scores, -np.inf)
         place = int(np.argmax(scores + temperature * stream.gumbel(size=len(scores))))
+        if allowed is None and how.argument_epsilon and stream.random() < how.argument_epsilon:
+            chosen, place = place, _vary_argument(commands, place, stream)
+            how.is_greedy &= place == chosen
         is_searched = node.is_searched or allowed is not None
         notes = {}
         if self._explore:
@@ -331,11 +372,20 @@ class PlannerActor(PriorActor):
         else:
             notes = describe_move(node, commands[place], route, profile)
             notes["imagined_steps"] = play.graph.imagined_steps
+        statistics = {"searched": float(is_searched)} | prior_metrics(opinion, None)
+        if self.random_share:
+            statistics[RANDOM_PLAY] = float(how.is_random)
         return Choice(
             command=position.commands[place],
             policy=np.zeros(0),
             value=node.backed_up(commands[place], profile.discount),
-            statistics={"searched": float(is_searched)} | prior_metrics(opinion, None),
+            statistics=statistics,
             thoughts=self._thoughts(opinion),
             notes=notes,
         )
+
+
+def _vary_argument(commands: Sequence[str], index: int, rng: np.random.Generator) -> int:
+    """Return the index of a random command that begins with the same word as that at ``index``."""
+    verbs = [command.split()[:1] for command in commands]
+    return int(rng.choice([other for other, verb in enumerate(verbs) if verb == verbs[index]]))

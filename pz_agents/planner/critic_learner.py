@@ -29,7 +29,7 @@ from pz_agents.algorithms.losses import Loss
 from pz_agents.learner.batching import Step
 from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
-from pz_agents.planner.lessons import SelfImitation, measure_merit
+from pz_agents.planner.lessons import SelfImitation, do_wins_pay, measure_merit
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.reader.memory import State
@@ -41,6 +41,9 @@ _LIST_LOSS = 0.5
 
 _POLICY_ERROR = 0.3
 """What a wrong policy counts for in an example's priority; a wrong value counts for up to 1."""
+
+_RARE_WINS = 0.25
+"""Below this win rate, the best quarter of the episodes has defeats among it."""
 
 _FULL_ERROR = 0.15
 """Below this mean of the new episodes' largest errors, the critic takes fewer updates."""
@@ -154,14 +157,18 @@ class CriticLearner(AveragingUpdater):
             random: draws episodes, batches and dropout.
         """
         settings, profile = self._settings, self._policy.profile
-        chosen = self._choose_episodes(episodes, len(played), random)
+        only_wins = self._seeks_wins(episodes)
+        chosen = self._choose_episodes(episodes, len(played), random, only_wins)
         paths = {episode: self._rebuild(episode, episode in timeouts) for episode in chosen}
         if played_with.has_chance == profile.has_chance:
             for episode, graph in played.items():
                 _copy_outputs(graph, played_with, paths[episode][0], profile)
         self._policy.evaluate(node for _, nodes in paths.values() for node in nodes)
         examples = [] if profile.remembers else list(chain.from_iterable(self.imagined))
-        largest, imitation = [], SelfImitation(episodes, remembers=profile.remembers)
+        largest, imitation = (
+            [],
+            SelfImitation(episodes, remembers=profile.remembers, only_wins=only_wins),
+        )
         for episode, (graph, nodes) in paths.items():
             own = self._reanalyse(episode, graph, nodes, chosen[episode])
             largest.append(max((example.error for example in own.values()), default=0.0))
@@ -245,8 +252,14 @@ class CriticLearner(AveragingUpdater):
             losses.append(self.update((batch, weights, random)))
         return sum(losses) / len(losses)
 
+    def _seeks_wins(self, episodes: Sequence[Episode]) -> bool:
+        """Return whether wins count in place of returns: a first win may cost more than to quit."""
+        if not self._policy.tuning.seek_wins or self._policy.profile.win_rate >= _RARE_WINS:
+            return False
+        return any(episode.won for episode in episodes) and do_wins_pay(episodes)
+
     def _choose_episodes(
-        self, episodes: Sequence[Episode], new: int, random: np.random.Generator
+        self, episodes: Sequence[Episode], new: int, random: np.random.Generator, only_wins: bool
     ) -> dict[Episode, float]:
         """Return the new episodes and a sample of the old ones, each with its importance weight.
 
@@ -258,7 +271,7 @@ class CriticLearner(AveragingUpdater):
             return chosen
         size = np.mean([state.size for episode in chosen for state in episode.states(view)])
         states = settings.updates * min(settings.batch_size, BATCH_TOKENS / float(size))
-        returns = np.array([*map(measure_merit, old)])
+        returns = np.array([float(e.won) if only_wins else measure_merit(e) for e in old])
         odds = np.abs(returns - returns.mean())
         odds = odds + odds.mean() + 1e-9 * (profile.high - profile.low)
         lengths = np.array([len(episode.commands) for episode in old])

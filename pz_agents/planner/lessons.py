@@ -12,6 +12,7 @@ from itertools import accumulate
 
 import numpy as np
 
+from pz_agents.acting.returns import BestReturns
 from pz_agents.planner.replay import Episode
 
 RECENT_EPISODES = 256
@@ -27,21 +28,36 @@ class SelfImitation:
         episodes: the newest is last.
         remembers: whether the game needs memory. Only then can a command be informative.
         returns: ``measure_merit`` of the recent episodes, for a caller that keeps no replay.
+        only_wins: whether the best episodes are the won ones, whatever their returns.
     """
 
     def __init__(
-        self, episodes: Sequence[Episode], *, remembers: bool, returns: Sequence[float] = ()
+        self,
+        episodes: Sequence[Episode],
+        *,
+        remembers: bool,
+        returns: Sequence[float] = (),
+        only_wins: bool = False,
     ) -> None:
         recent = episodes[-RECENT_EPISODES:]
         self._threshold = find_imitation_bar(returns or [*map(measure_merit, recent)])
         self._informative = find_informative(recent) if remembers else set()
-        self._remembers = remembers
+        self._remembers, self._only_wins = remembers, only_wins
 
     def select_targets(self, episode: Episode) -> dict[int, str]:
         """Return the command to imitate by turn; nothing unless the episode is one of the best."""
-        if measure_merit(episode) < self._threshold:
+        is_best = episode.won if self._only_wins else measure_merit(episode) >= self._threshold
+        if not is_best:
             return {}
         return find_lessons(episode, self._informative, remembers=self._remembers)
+
+
+def do_wins_pay(episodes: Iterable[Episode]) -> bool:
+    """Return whether the rewards of these episodes favour wins, or do not tell yet."""
+    best = BestReturns()
+    for episode in episodes:
+        best.add(episode.rewards, won=episode.won)
+    return best.wins_pay
 
 
 def measure_merit(episode: Episode) -> float:

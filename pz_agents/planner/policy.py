@@ -16,7 +16,7 @@ from pz_agents._legacy.planner_tokens import TOKENIZER_OF_0_4
 from pz_agents.acting.policy_files import load_weights
 from pz_agents.planner.critic import Critic, Inputs, count_tries
 from pz_agents.planner.graph import Node
-from pz_agents.planner.kept_graph import Route
+from pz_agents.planner.kept_graph import KnownWins, Route
 from pz_agents.planner.prior import PolicyHead, TextPrior
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.reader.encoding import Batch, encode
@@ -46,6 +46,7 @@ class Policy(nn.Module):
 
     Attributes:
         route: the best episode of a fixed game; else empty.
+        known_wins: the kept graph's ways to a win, in a game with many starts.
         is_legacy: whether the networks are those of pz 0.4.0.
     """
 
@@ -55,6 +56,7 @@ class Policy(nn.Module):
         self.words, self.classes = Vocabulary(), Classes()
         self.profile = Profile(remembers=settings.memory == "always")
         self.route: Route = []
+        self.known_wins: KnownWins = {}
         self._build(is_legacy=False)
 
     @property
@@ -130,6 +132,7 @@ class Policy(nn.Module):
             "words": self.words.state(),
             "classes": self.classes.state(),
             "route": self.route,
+            "known_wins": self.known_wins,
             "is_legacy": self.is_legacy,
         }
         write_json(folder / "planner.json", state)
@@ -146,6 +149,8 @@ class Policy(nn.Module):
             self.words, self.classes = Vocabulary(state["words"]), Classes(state["classes"])
             self.profile = Profile.of(state["profile"])
             self.route = [(shown, command) for shown, command in state.get("route", ())]
+            known = state.get("known_wins", {})
+            self.known_wins = {key: (command, turn) for key, (command, turn) in known.items()}
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise DataError(f"{folder / 'planner.json'} is damaged: {error!r}") from None
         if state.get("is_legacy", True):

@@ -45,6 +45,7 @@ class Profile:
     knows_lists: whether one of these ways covers nearly all lists.
     turns: the mean length of an episode.
     is_sparse: whether wins are rare and rewards no guide.
+    win_rate: of the recent episodes.
     lacks_gains: whether positive rewards are rare.
     is_dense: whether rewards differ from turn to turn.
     reward_scale: the mean size of the rewards before an episode's last step; 0: there are none.
@@ -72,6 +73,7 @@ class Profile:
     situation: str = ""
     no_search: str = ""
     drops_credit: bool = False
+    win_rate: float = 0.0
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Profile:
@@ -132,6 +134,7 @@ def measure_profile(episodes: Sequence[Episode], view: View, tuning: Tuning) -> 
         turns=turns,
         is_sparse=turns > 1 and not is_dense and sum(episode.won for episode in recent) < few,
         lacks_gains=sum(max(episode.rewards) > 0 for episode in recent) < few,
+        win_rate=statistics.fmean(episode.won for episode in recent),
         is_dense=is_dense,
         reward_scale=statistics.fmean(early or [0]),
         situation=_find_situation(recent) if view.remembers else "",

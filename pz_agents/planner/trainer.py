@@ -21,7 +21,8 @@ from pz_agents.planner.agent import PlannerAgent
 from pz_agents.planner.checks import check_environment
 from pz_agents.planner.critic_learner import CriticLearner
 from pz_agents.planner.diagnosis import diagnose
-from pz_agents.planner.kept_graph import KeptGraph, find_best_route, is_fixed
+from pz_agents.planner.kept_graph import KeptGraph, do_states_recur, find_best_route, is_fixed
+from pz_agents.planner.lessons import do_wins_pay
 from pz_agents.planner.model_learner import ModelLearner, Record
 from pz_agents.planner.partial_credit import pays_for_early_defeat, without_credit
 from pz_agents.planner.policy import Policy
@@ -39,6 +40,9 @@ _STEADY_STEPS = 4
 _STEADY_EPISODES = 48
 _STEADY_WINS = 0.99
 """A run has converged when it won this share of so many greedy episodes, over so many steps."""
+
+_LEARNED_WINS = 0.95
+"""With this share, the networks no longer depend on the kept graph."""
 
 _logger = logging.getLogger(__name__)
 
@@ -97,15 +101,17 @@ class PlannerTrainer(ActingTrainer):
 
     def has_converged(self) -> bool:
         """Return whether the last steps won nearly every episode without exploration."""
+        return self.settings.stop_early and self.settings.steps <= STEPS and self._wins_steadily()
+
+    def _is_memorized(self) -> bool:
+        return bool(self.policy.known_wins) and not self._wins_steadily(_LEARNED_WINS)
+
+    def _wins_steadily(self, share: float = _STEADY_WINS) -> bool:
         recent = self.greedy_wins[-_STEADY_STEPS:]
-        if (
-            not self.settings.stop_early
-            or self.settings.steps > STEPS
-            or len(recent) < _STEADY_STEPS
-        ):
+        if len(recent) < _STEADY_STEPS:
             return False
         played, won = map(sum, zip(*recent, strict=True))
-        return bool(played >= _STEADY_EPISODES and won >= _STEADY_WINS * played)
+        return bool(played >= _STEADY_EPISODES and won >= share * played)
 
     def save(self, folder: Path) -> None:
         """Also write the policy, both learners and the replay."""
@@ -195,12 +201,20 @@ class PlannerTrainer(ActingTrainer):
         return self.model_learner.test(find_steps(new, self.policy.view).transitions)
 
     def _update_kept_graph(self) -> dict[str, float]:
-        """Build the graph and the best route of a fixed game from the replay; return metrics."""
-        policy, graph = self.policy, None
-        may_keep = policy.tuning.kept_graph and self.settings.plans
-        if may_keep and self.episodes and is_fixed(self.episodes):
-            graph = KeptGraph(self.episodes, policy.view, policy.profile)
-        policy.route = [] if graph is None else find_best_route(self.episodes)
+        """Build the kept graph from the replay, with what the agent follows; return metrics."""
+        policy, episodes, graph = self.policy, self.episodes, None
+        may_keep = policy.tuning.kept_graph and self.settings.plans and episodes
+        max_states = policy.tuning.recurring_states
+        policy.route, policy.known_wins = [], {}
+        if may_keep and is_fixed(episodes):
+            graph = KeptGraph(episodes, policy.view, policy.profile)
+            policy.route = find_best_route(episodes)
+        elif may_keep and max_states and do_states_recur(episodes, policy.view):
+            graph = KeptGraph(episodes, policy.view, policy.profile, max_states)
+            if not graph.is_deterministic:
+                graph = None
+            elif do_wins_pay(episodes):
+                policy.known_wins = graph.find_wins()
         for actor in self._collecting:
             actor.kept_graph = graph
         return {} if graph is None else {"train/kept_states": float(len(graph))}
@@ -245,7 +259,7 @@ def _start_from(policy: Policy, settings: PlannerSettings) -> None:
     if not isinstance(stored, PlannerSettings):
         raise ConfigError(f"`start_from`: {folder} is of {stored.algorithm}, not of the planner")
     policy.load(folder)
-    policy.route = []
+    policy.route, policy.known_wins = [], {}
     is_same = all(getattr(stored, key) == getattr(settings, key) for key in ("games", "memory"))
     if not is_same:
         policy.profile = Profile(remembers=settings.memory == "always")

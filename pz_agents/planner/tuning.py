@@ -102,6 +102,18 @@ class Tuning(Settings):
     kept_graph: bool = True
     """Whether a game with one start and no chance is searched in the graph of all its episodes."""
 
+    recurring_states: int = Field(default=0, ge=0)
+    """Most states of the kept graph in a game with many starts, whose states recur. The trained
+    agent follows the graph where that knows a win. 0: only a fixed game has a kept graph."""
+
+    seek_wins: bool = False
+    """Whether rare wins are replayed and imitated whatever they have cost, and `ignore_losses`
+    leaves half of the episodes to follow small expected gains."""
+
+    vary_arguments: _Share = 0.0
+    """The share of training episodes that try other arguments with the verbs that they choose. It
+    falls to 0 with the share of defeats."""
+
     revealed_tokens: int = Field(default=192, ge=0)
     """The room in memory for text that a command revealed, such as a recipe or a map."""
 

@@ -286,7 +286,8 @@ class GuidedPlannerActor(PlannerActor):
         super().finish(position)
         discount = 1.0 if self._policy.is_legacy else self._policy.profile.discount
         value = discounted_returns(self.finished[-1].episode.rewards, discount)[0]
-        self.returns.append((self._drawn[position.slot], value))
+        if self.finished[-1].exploration.is_by_scores:
+            self.returns.append((self._drawn[position.slot], value))
 
     def ask_prior(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
