@@ -59,7 +59,7 @@ class Played:
     rewards: [L] as `learns_from` says. values: [L] what the search expected.
     reward: their sum or, in a game without a score, the sum of the game's rewards.
     env, env_seed: the game's id and what decided the episode.
-    success: None where the environment tells no maximum.
+    success: None where the environment tells no maximum. won: whether it told of a win, even so.
     statistics: means over its turns of what the searches said.
     failed_priors: turns that the language model was asked about and gave no opinion on.
     partial_lists: turns that were played with a list that had taken too long.
@@ -78,6 +78,7 @@ class Played:
     error: str | None = None
     failed_priors: int = 0
     partial_lists: int = 0
+    won: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -390,6 +391,7 @@ class Collector:
             env=self.env,
             env_seed=live.env_seed,
             success=info["success"] if info["max_score"] else None,
+            won=bool(info["success"]),
             statistics=merge_means([choice.statistics for choice in live.choices], sum),
             failed_priors=sum(choice.statistics.get("llm_success") == 0 for choice in live.choices),
             values=tuple(choice.value for choice in live.choices),

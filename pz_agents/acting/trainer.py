@@ -21,6 +21,7 @@ from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.policy_records.play import record_of_settings, write_play_record
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.ending import StopReason
 from pz_agents.training.progress import Stage
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
@@ -87,15 +88,20 @@ class CollectingTrainer(Trainer):
             _, metrics = self._count_collection(step)
             metrics |= self.warm_start.learn(collected, step)
         else:
-            metrics = self._learn(step) | self.warm_start.judge_search(collected)
+            metrics = self._learn(step)
+            metrics |= self.warm_start.judge_search(collected, is_memorized=self._is_memorized())
         return {**self.counters, **metrics}
 
-    def should_stop(self) -> bool:
-        """Return whether the run has played its `max_env_steps`, or has converged."""
-        return self._is_spent or super().should_stop()
+    def is_warm_start_cut(self) -> bool:
+        """Return whether its limit has frozen a warm start that should learn on."""
+        return self.warm_start is not None and self.warm_start.needs_more_steps
+
+    def find_stop_reason(self) -> StopReason | None:
+        """Also end a run that has played its `max_env_steps`."""
+        return "max_env_steps" if self._is_spent else super().find_stop_reason()
 
     def explain_stop(self) -> str:
-        """Return why ``should_stop`` has ended the run."""
+        """Return the reason of ``find_stop_reason`` in words."""
         return "it has played `max_env_steps`" if self._is_spent else super().explain_stop()
 
     @property
@@ -116,6 +122,10 @@ class CollectingTrainer(Trainer):
     def _learn(self, step: int) -> dict[str, float]:
         """Train the method itself, and return its metrics."""
         raise NotImplementedError
+
+    def _is_memorized(self) -> bool:
+        """Return whether the search may win training tasks that its networks cannot."""
+        return False
 
     def _build_search(self, game: Collector) -> BaseActor:
         """Build the actor that a warm start is compared with. It changes nothing that is saved."""

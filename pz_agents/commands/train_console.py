@@ -23,6 +23,7 @@ from pz_agents.methods import LEARN, method_name
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.calling import spell_make_env
 from pz_agents.sdk.loading import BUILT_IN
+from pz_agents.training.ending import advise_training_on, read_ending
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import describe_time_left, show_notice, show_status
 from pz_agents.training.resuming import find_decay
@@ -190,7 +191,8 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
         flags = ["--algorithm", "grpo", "--preset", "recommended", "--out", f"{folder}-grpo"]
         yield "train on", f"pz-agents train --from {run} {shlex.join(flags)}"
     elif not find_decay(settings):
-        yield "train on", f"pz-agents train --out {run} --steps {2 * settings.steps}"
+        words = advise_training_on(settings, read_ending(folder, settings), str(folder))
+        yield "train on", shlex.join(words)
     if agent in BUILT_IN:
         yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r})"
         if not datasets:

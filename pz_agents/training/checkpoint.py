@@ -40,6 +40,7 @@ _RUN_FILES = (
     *("checkpoints", "logs", "policy", "weights", "tensorboard", "wandb", "trackio"),
     *("config.json", "experience.db*", "*.jsonl", "bench.*", "training_metrics*", "ppo_metrics*"),
     *("memory.json", "inputs.json", "origins.json", "verdict.json", "spending.json", ".replies"),
+    "ending.json",
     ".start",
     FINISH,
 )

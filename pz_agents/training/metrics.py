@@ -171,6 +171,7 @@ _UNLESS_ZERO = {
     "failed_priors": "failed priors {failed_priors:.0f}",
     "cut": "cut {cut:.0%}",
     "collector_iter/searched_mean": "searched {collector_iter/searched_mean:.0%}",
+    "collector_iter/random_mean": "at random {collector_iter/random_mean:.0%}",
     "trust/head": "head trust {trust/head:.2f}",
     "trust/tree": "tree trust {trust/tree:.2f}",
     "train/memory": "(memory)",
@@ -178,7 +179,7 @@ _UNLESS_ZERO = {
     "teaching/tokens": "(the teacher's play)",
     "teaching/guides": "(the model guides)",
     "validation/search_lead": (
-        "| validation: search wins {validation/search_success:.0%}, "
+        "| validation: {validated_player} {validation/search_success:.0%}, "
         "warm start {validation/warm_start_success:.0%}"
     ),
 }
@@ -208,7 +209,9 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
             for name, value in metrics.items()
             if name.startswith("eval_") or name.rpartition("/")[2] not in _OF_THE_EXPERT
         }
-    shown = {**metrics, "cut": share_of_cut_replies(metrics)}
+    shown: dict[str, Any] = {**metrics, "cut": share_of_cut_replies(metrics)}
+    searches = metrics.get("validation/searches", 1)
+    shown["validated_player"] = "search wins" if searches else "networks win"
     if metrics.get("sampled_tokens"):
         shown["speed"] = metrics["sampled_tokens"] / max(metrics["seconds"], 1e-9)
     line = _CRITIC_LINE if "value_loss" in metrics else _LINE

@@ -102,8 +102,8 @@ class Stage:
 class Progress:
     """Knows the phase of a run of ``steps`` steps, whose episodes have up to ``max_turns``."""
 
-    def __init__(self, steps: int, max_turns: int) -> None:
-        self._steps, self._max_turns = steps, max_turns
+    def __init__(self, steps: int, max_turns: int, *, stops_early: bool = False) -> None:
+        self._steps, self._max_turns, self._stops_early = steps, max_turns, stops_early
         self._plan = StepPlan()
         self.stage = Stage("run", steps)
         self._phase: _Phase | None = None
@@ -213,7 +213,8 @@ class Progress:
         if (left := self.seconds_left()) < 60:
             return ""
         scope = f" of the {self.stage.name}" if self.stage.then else ""
-        return f" | {format_seconds(left)} left{scope}"
+        bound = "at most " if self._stops_early else ""
+        return f" | {bound}{format_seconds(left)} left{scope}"
 
     def _is_new_pace(self, play_seconds: float) -> bool:
         return play_seconds > _NEW_PACE * max(self._step_seconds, default=0.0)
@@ -248,7 +249,8 @@ class Progress:
             left, rest = self.seconds_left() - spent, ""
         if self.stage.then:
             rest += f", then {self.stage.then}"
-        return f"{self.stage.name}: about {format_seconds(left)} left{rest}" if left >= 1 else ""
+        bound = "at most" if self._stops_early else "about"
+        return f"{self.stage.name}: {bound} {format_seconds(left)} left{rest}" if left >= 1 else ""
 
     def _describe_rewards(self) -> str:
         if self._has_reward is None or not self._plan.has_rewards or self._step_began is None:

@@ -32,6 +32,7 @@ from pz_agents.training.configure.origins import (
     flatten_settings,
 )
 from pz_agents.training.configure.presets import CPU, split_names
+from pz_agents.training.ending import has_open_length
 from pz_agents.training.moves import align_paths, find_moved
 from pz_agents.training.settings import RunSettings, SomeSettings, change_values, parse_merged
 from pz_envs.errors import ConfigError, PzError
@@ -257,9 +258,10 @@ def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> No
         is_given = settings.origin_of(*change.path).kind == "user"
         return not is_given, not _is_asked_for(change, stored, settings)
 
+    was_limit = has_open_length(settings) and stored.values.get("stop_early")
     changes = (c for c in _list_changes(stored, settings, folder) if not c.is_free(settings))
     for path, old, new in sorted(changes, key=rank):
-        if path != ("steps",) or new < old:
+        if path != ("steps",) or (new < old and not was_limit):
             raise ConfigError(
                 f"`{'.'.join(path)}` was {_show(old)} when the run in {folder} began and is "
                 f"{_show(new)} now; set it back, or train into another folder."

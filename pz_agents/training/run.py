@@ -4,7 +4,7 @@ The run holds the lock, chooses the checkpoint and writes the policy. ``steps.py
 and stops at the right steps. What is learned is a ``Trainer``'s business: see ``trainer.py``.
 
 The folder holds ``config.json``, ``origins.json``, ``metrics.jsonl``, ``timings.jsonl``,
-``checkpoints/``, ``logs/``, and at the end ``policy/``, ``verdict.json`` and
+``checkpoints/``, ``logs/``, and at the end ``policy/``, ``ending.json``, ``verdict.json`` and
 ``training_metrics.png``. What a step does follows from the state before it and (run seed, step)
 alone, and a checkpoint is that whole state. So a run that was killed and called again ends with the
 same bytes as one that was not.
@@ -323,7 +323,9 @@ def _take_steps(
         stack.enter_context(log_to(folder / "logs"))
         if not (folder / "config.json").is_file():
             write_settings(folder, settings)  # an explorer may start while the model loads
-        progress = stack.enter_context(Progress(settings.steps, settings.max_turns).shown())
+        stops_early = getattr(settings, "stop_early", False)
+        progress = Progress(settings.steps, settings.max_turns, stops_early=stops_early)
+        stack.enter_context(progress.shown())
         with progress.phase("loading"), interrupt.allowed():
             trainer = kind(settings, folder, resumed, **parts)
             stack.callback(trainer.close)

@@ -23,6 +23,7 @@ from pz_agents.algorithms import imitates
 from pz_agents.interrupt import Interrupt
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, write_trained
 from pz_agents.training import checkpoint
+from pz_agents.training.ending import Ending, StopReason, has_open_length, write_ending
 from pz_agents.training.inputs import Inputs, starting_models
 from pz_agents.training.metrics import STEPS, MetricsLog, metrics_text, read_metrics
 from pz_agents.training.progress import PLAYING, Progress, StepPlan, announce
@@ -123,18 +124,11 @@ class Steps:
         finally:
             self.metrics.close()
         self.warning_log.step = self.done + 1  # what follows is no longer true of a longer run
-        if self.stopper.stopped:
-            _logger.warning(
-                "stopped early after step %d: %s", self.done, self.settings.early_stopping
-            )
-        elif self.done < last and self.trainer.should_stop():
-            text = f"stopped after step {self.done}: {self.trainer.explain_stop()}"
-            if getattr(self.settings, "warm_start", None):  # such a run usually ends so
-                announce(text)
-            else:
-                _logger.warning("%s", text)
-        elif self.interrupt.requested and self.done < last:
+        stop = self._find_stop_reason()
+        if stop == "requested" and self.interrupt.requested:
             raise self.interrupt.requested
+        write_ending(self.folder, Ending(self.done, stop, self.trainer.is_warm_start_cut()))
+        self._report_stop(stop)
         if reason := self.trainer.explain_no_update():
             if self.warnings.has_said("hardly anything"):  # with a better hint
                 reason = reason.partition(". ")[0]
@@ -148,8 +142,27 @@ class Steps:
                 self.judge.end(self.done, self.trained)
             forget_replies(self.folder)
 
+    def _find_stop_reason(self) -> StopReason:
+        if self.stopper.stopped:
+            return "early_stopping"
+        if self.done >= self.settings.steps:
+            return "steps"
+        return self.trainer.find_stop_reason() or "requested"
+
+    def _report_stop(self, reason: StopReason) -> None:
+        settings, text = self.settings, f"stopped after step {self.done}"
+        if reason == "early_stopping":
+            _logger.warning("stopped early after step %d: %s", self.done, settings.early_stopping)
+        elif reason == "steps" and has_open_length(settings) and settings.stop_early:
+            announce(f"{text}: that is the limit, `steps`")
+        elif reason in ("converged", "max_env_steps"):
+            if getattr(settings, "warm_start", None):  # such a run usually ends so
+                announce(f"{text}: {self.trainer.explain_stop()}")
+            else:
+                _logger.warning("%s: %s", text, self.trainer.explain_stop())
+
     def _is_finished(self) -> bool:
-        return (self.folder / checkpoint.FINISH).exists() or self.trainer.should_stop()
+        return (self.folder / checkpoint.FINISH).exists() or bool(self.trainer.find_stop_reason())
 
     def _ends(self) -> bool:
         return self.stopper.stopped or self.finished

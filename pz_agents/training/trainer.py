@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 from pz_agents.rollout.episode import KeptSlots
+from pz_agents.training.ending import StopReason
 from pz_agents.training.progress import Stage
 from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
@@ -200,13 +201,17 @@ class Trainer:
         """Return whether the run is to end after the last step that was learned."""
         return False
 
-    def should_stop(self) -> bool:
-        """Return whether the run has converged, or has spent a budget other than its `steps`."""
-        return self.has_converged()
+    def find_stop_reason(self) -> StopReason | None:
+        """Return why the run is to end before it has taken its `steps`; None if it goes on."""
+        return "converged" if self.has_converged() else None
 
     def explain_stop(self) -> str:
-        """Return why ``should_stop`` has ended the run."""
+        """Return that reason in words."""
         return self.STOP_REASON
+
+    def is_warm_start_cut(self) -> bool:
+        """Return whether its limit has frozen a warm start that should learn on."""
+        return False
 
     def can_interrupt(self) -> bool:
         """Return whether ``undo_step`` would succeed if ``learn`` were interrupted just now."""

@@ -46,7 +46,8 @@ class LatentSettings(PlaySettings):
     """A prior that learns from rewards in the first steps, in place of a language model."""
 
     stop_early: bool = False
-    """Whether a run with a warm start, of at most 80 steps, ends once it has stopped gaining."""
+    """Whether a run with a warm start ends once it has stopped gaining. Beyond 80 `steps`, that
+    needs `warm_start.adaptive_stop`."""
 
     envs: tuple[str, ...] = ()
     """Further games that the same models play and learn."""

@@ -20,6 +20,8 @@ ID_VERSION = "0.1.0"
 _LATER = {
     "language": ("propose", "proposals", "keep_replies", "template"),
     "language_learner": ("linear_decay", "trained_layers"),
+    "warm_start": ("random_play", "adaptive_stop"),
+    "tuning": ("recurring_states", "seek_wins", "vary_arguments"),
     "frontier": (
         "grow_to",
         "direct_returns",

@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.acting.actor import BaseActor, Choice, Position
+from pz_agents.acting.actor import RANDOM_PLAY, BaseActor, Choice, Position
 from pz_agents.acting.choice_notes import describe_parts
 from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.acting.settings import PlaySettings
@@ -49,7 +49,10 @@ class WarmPrior:
         self._readers: dict[int, tuple[EpisodeReader, PriorInput]] = {}
 
     def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
-        """Return the log-probs of each state's commands."""
+        """Return the log-probs of each state's commands; uniform ones if it is no prior."""
+        if not self._policy.is_prior:
+            sizes = (len(state.commands) for state in moments)
+            return [ActionScores(np.full(size, -np.log(size))) for size in sizes]
         return [ActionScores(np.log(self.predict(state))) for state in moments]
 
     def predict(self, state: PriorInput) -> Floats:
@@ -134,16 +137,19 @@ class SamplingActor(WarmActor):
     ) -> None:
         super().__init__(policy, texts, settings, slots)
         self._penalizes = [True] * slots
+        self._is_random = [False] * slots
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
-        """Draw whether the episode penalizes repeats."""
+        """Draw whether the episode penalizes repeats, and whether it is played at random."""
         self._penalizes[position.slot] = self._policy.loop_trial.draw(stream)
+        self._is_random[position.slot] = stream.random() < self.random_share
 
     def _choose(self, state: PriorInput, rng: np.random.Generator) -> Choice:
         reader, features = self._prior.read(state)
         penalizes = self._penalizes[state.slot]
         probs = self._policy.predict(features, penalizes=penalizes)
-        played = find_quantile(probs, rng.random())
+        is_random = self._is_random[state.slot]
+        played = int(rng.integers(len(probs))) if is_random else find_quantile(probs, rng.random())
         command = reader.describe(state.commands[played])
         turn = SampledTurn(
             features=features,
@@ -152,4 +158,6 @@ class SamplingActor(WarmActor):
             probability=float(probs[played]),
             goal_shape=command.shape if command.target else "",
         )
-        return Choice(self._texts.intern(state.commands[played]), _NO_TARGET, 0.0, root=turn)
+        number = self._texts.intern(state.commands[played])
+        statistics = {RANDOM_PLAY: float(is_random)} if self.random_share else {}
+        return Choice(number, _NO_TARGET, 0.0, statistics=statistics, root=turn)

@@ -5,6 +5,7 @@
     J = min(ratio A, clip(ratio) A) - fade * anchor * cross_entropy(untrained policy, policy)
 
 An episode gets each shape's bonus once. ``fade`` falls from 1 to 0 within the phase.
+A win of random play is too far off the policy for that gradient, so it is imitated instead.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _CLOCK_BINS = 10
 
 
 class SampledTurn(NamedTuple):
-    """A training turn: the index ``played`` was drawn with ``probability``.
+    """A training turn: the index ``played`` had the policy's ``probability``.
 
     goal_shape: that command's shape if it shares a phrase with the instruction; else empty.
     """
@@ -129,6 +130,15 @@ class WarmLearner:
             self._policy.update(turn.features, gradients, settings.learning_rate)
         entropy = -float(np.log([turn.probability for turn in turns]).mean())
         return {"warm_start/entropy": entropy, "warm_start/advantage_std": spread}
+
+    def imitate(self, turns: Sequence[SampledTurn]) -> None:
+        """Raise the log-probs of the commands that were played."""
+        for turn in EPOCHS * list(turns):
+            gradients = -self._policy.predict(turn.features, penalizes=turn.penalizes)
+            gradients[turn.played] += 1
+            self._policy.update(
+                turn.features, _MAX_ADVANTAGE * gradients, self._settings.learning_rate
+            )
 
     def _tabulate(
         self, episodes: Sequence[Sequence[SampledTurn]], rewards: Sequence[Sequence[float]]

@@ -4,7 +4,8 @@
 2. It is frozen, and guides the search. Some of each step's episodes go to ``validation.py``.
 
 A step has the same number of episodes in both, so every budget counts them all. A phase ends early
-once its returns have stopped rising. Only training tasks decide anything.
+once its returns have stopped rising. Only training tasks decide anything. With `random_play`, both
+phases leave episodes to random play until they win more often (``first_win.py``).
 """
 
 from __future__ import annotations
@@ -12,23 +13,22 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass, field
-from functools import partial
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import fmean
 
-import numpy as np
-
-from pz_agents.acting.actor import BaseActor
+from pz_agents.acting.actor import BaseActor, Choice
 from pz_agents.acting.collector import Collector, Played
-from pz_agents.acting.returns import lead_z
+from pz_agents.acting.returns import BestReturns
 from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.warm_start.actor import SamplingActor, WarmActor
+from pz_agents.acting.warm_start.first_win import FirstWin, is_random
 from pz_agents.acting.warm_start.instruction import find_boilerplate
 from pz_agents.acting.warm_start.learner import WarmLearner
 from pz_agents.acting.warm_start.policy import STATE_FILE, WarmPolicy
 from pz_agents.acting.warm_start.settings import WarmStartSettings
+from pz_agents.acting.warm_start.trend import MAX_SPAN, Trend
 from pz_agents.acting.warm_start.validation import (
     TASKS,
     WIN_BONUS,
@@ -42,20 +42,24 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import make_env
 from pz_envs.seeding import derive_seed, generator
 
-RUN_STEPS = 80
-"""The steps of `recommended`. A longer run was asked for, so it does not end early."""
+_SHORT_RUN = 80
+"""Without `adaptive_stop`, a run of more steps was asked for, and does not end early."""
 
-# A plateau: the latest steps have gained less than a standard error over as many before them.
+# The spans of ``Trend``.
+_FRUITLESS_SPAN = 3
 _WARM_SPAN = 12
 _SEARCH_SPAN = 15
 _MIN_SEARCH_SPAN = 3
 _SPAN_CHARACTERS = 800_000
 """Where the warm start wins most tasks, a span ends after so much text: long texts are slow."""
 
-_MIN_SIGNAL = 20
-"""A plateau needs so many episodes with another return than the usual one: wins may be rare."""
+_SPAN_PER_DEFEATS, _LONG_SPAN_CHARACTERS = 100, 3_000_000
+"""A second span grows with the share of defeats, up to so much text. In small games with a final
+command, the networks left a plateau after up to 40 steps."""
 
-_SOLVED_EPISODES, _SOLVED_SHARE = 120, 0.99
+_SLOW_SEARCH_STEPS = 2
+"""A search of the shortest span gets so many steps to lead. In ALFWorld more have added nothing."""
+
 _SAMPLED_INSTRUCTIONS = 16
 _PHASE_FILE, _LEARNER_FILE = "warm_start_phase.json", "warm_start_learner.safetensors"
 
@@ -64,29 +68,16 @@ _logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _Progress:
-    """The current phase, with the returns of its latest steps and the wins of its last episodes."""
+    """The current phase.
+
+    was_cut: `warm_start.steps` has ended the first one.
+    searches: the other player of the last validation has searched.
+    """
 
     is_learning: bool
-    returns: list[list[float]] = field(default_factory=list)
-    wins: list[bool] = field(default_factory=list)
     has_search_ended: bool = False
-
-    def add(self, returns: list[float], episodes: Sequence[Played]) -> None:
-        self.returns = [*self.returns, returns][-2 * _SEARCH_SPAN :]
-        self.wins = [*self.wins, *(bool(one.success) for one in episodes)][-_SOLVED_EPISODES:]
-
-    def is_rising(self, span: int) -> bool:
-        """Return whether the last ``span`` steps have gained, or are too few to tell."""
-        if len(self.returns) < 2 * span:
-            return True
-        before = np.concatenate(self.returns[-2 * span : -span])
-        return lead_z(np.concatenate(self.returns[-span:]), before) >= 1
-
-    def has_plateau(self, span: int) -> bool:
-        returns = np.concatenate(self.returns)
-        unusual = int(np.count_nonzero(returns != np.median(returns)))
-        has_signal = unusual >= _MIN_SIGNAL or fmean(self.wins) > 0.5
-        return has_signal and not self.is_rising(span)
+    was_cut: bool = False
+    searches: bool = True
 
 
 class WarmStart:
@@ -108,6 +99,8 @@ class WarmStart:
         self.policy = WarmPolicy.load(resumed / "policy") if resumed else self._begin(start)
         self._learner = WarmLearner(self.policy, options, settings.max_turns)
         self._progress = _Progress(is_learning=options.steps > 0)
+        self._begin_phase()
+        self._best_returns = [BestReturns() for _ in settings.games]
         self._scales, self._validation = RewardScales(), Validation()
         self._by_prior: list[list[Played]] = []
         self._by_search: list[list[Played]] = []
@@ -124,6 +117,10 @@ class WarmStart:
                 policy.boilerplates.append(boilerplate)
         return policy
 
+    def _begin_phase(self) -> None:
+        self._trend, self._validation_trend = Trend(), Trend()
+        self._first_wins = [FirstWin() for _ in self._settings.games]
+
     @property
     def is_learning(self) -> bool:
         """Whether the next step belongs to the first phase."""
@@ -132,7 +129,18 @@ class WarmStart:
     @property
     def has_search_ended(self) -> bool:
         """Whether the second phase has nothing more to gain."""
-        return self._progress.has_search_ended and self._settings.steps <= RUN_STEPS
+        return self._progress.has_search_ended and self.may_stop_run
+
+    @property
+    def may_stop_run(self) -> bool:
+        """Whether the run's `stop_early` holds for its number of steps."""
+        return self._options.adaptive_stop or self._settings.steps <= _SHORT_RUN
+
+    @property
+    def needs_more_steps(self) -> bool:
+        """Whether its limit has frozen a warm start that plays, or before a plateau could show."""
+        is_short = self._options.steps < 2 * _WARM_SPAN
+        return self._progress.was_cut and (self.policy.plays_alone or is_short)
 
     @property
     def validated(self) -> list[Played]:
@@ -150,8 +158,9 @@ class WarmStart:
         if not self.policy.plays_alone:
             return []
         if tasks := len(self._validation.search):
+            other = "search" if self._progress.searches else "networks"
             return [
-                f"The warm start plays alone: the search had no lead in {tasks} training tasks."
+                f"The warm start plays alone: the {other} had no lead in {tasks} training tasks."
             ]
         return ["The warm start plays alone: the run ended before the search began."]
 
@@ -168,8 +177,10 @@ class WarmStart:
         """
         settings = self._settings
         if self.is_learning:
-            build = partial(SamplingActor, self.policy, Texts(), settings, settings.slots)
-            return [game.collect(step, build()) for game in games]
+            actors = [SamplingActor(self.policy, Texts(), settings, settings.slots) for _ in games]
+            self._share_out(actors)
+            return [game.collect(step, actor) for game, actor in zip(games, actors, strict=True)]
+        self._share_out([game.actor for game in games])
         self._by_prior, self._by_search, collected = [], [], []
         seeds = self._list_validation_seeds(step)
         for number, game in enumerate(games):
@@ -178,6 +189,12 @@ class WarmStart:
             self._by_search.append(game.play_tasks(build_search(game), seeds))
             collected.append(game.collect(step, spent=self._by_prior[-1] + self._by_search[-1]))
         return collected
+
+    def _share_out(self, actors: Sequence[BaseActor]) -> None:
+        """Tell each game's actor how often to play at random."""
+        is_rising = self._trend.is_rising(_FRUITLESS_SPAN)
+        for actor, first_win in zip(actors, self._first_wins, strict=True):
+            actor.random_share = first_win.choose_share(is_rising=is_rising)
 
     def _list_validation_seeds(self, step: int) -> list[int]:
         settings = self._settings
@@ -194,76 +211,129 @@ class WarmStart:
         """Train the warm start on each game's episodes, and end its phase if that is due."""
         episodes, rewards = self._record(collected)
         metrics = {"warm_start/learning": 1.0}
-        self.policy.plays_alone = True
+        self.policy.plays_alone = self.policy.is_prior = True
         if episodes:
             turns = [[choice.root for choice in episode.choices] for episode in episodes]
             rng = generator(self._settings.seed, "warm start", step)
             metrics |= self._learner.learn(turns, rewards, step, rng)
             penalized = [episode[0].penalizes for episode in turns]
             self.policy.loop_trial.observe(zip(penalized, map(sum, rewards), strict=True))
-        if reason := self._explain_end(step):
-            announce(f"step {step}: the warm start {reason}, and now guides the search")
-            self._progress = _Progress(is_learning=False)
+        for played, best in zip(collected, self._best_returns, strict=True):
+            for episode in played:
+                if episode.won and is_random(episode) and best.wins_pay:
+                    self._learner.imitate([choice.root for choice in episode.choices])
+        if step >= self._options.steps:
+            self._hand_over(step, "has taken its `warm_start.steps`", was_cut=True)
+        elif self._options.stop_early and self._trend.is_solved:
+            self._hand_over(step, "wins nearly every episode")
+        elif self._options.stop_early and self._is_stuck():
+            self._hand_over(step, "has stopped gaining")
         return metrics | {"warm_start/loop_penalty": float(self.policy.loop_trial.penalizes)}
 
-    def _explain_end(self, step: int) -> str:
-        progress = self._progress
-        if step >= self._options.steps:
-            return "has taken its `warm_start.steps` (--from trains it on)"
-        if not (self._options.stop_early and progress.returns):
-            return ""
-        if sum(progress.wins) >= _SOLVED_SHARE * _SOLVED_EPISODES and not progress.is_rising(2):
-            return "wins nearly every episode"
-        return "has stopped gaining" if progress.has_plateau(_WARM_SPAN) else ""
+    def _is_stuck(self) -> bool:
+        if all(game.has_found_nothing and game.is_settled for game in self._first_wins):
+            return not self._trend.is_rising(_FRUITLESS_SPAN)
+        return self._trend.has_plateau(_WARM_SPAN)
 
-    def judge_search(self, collected: Sequence[Sequence[Played]]) -> dict[str, float]:
-        """Decide after a step of the search whether it plays, and whether it still gains."""
+    def _hand_over(self, step: int, reason: str, *, was_cut: bool = False) -> None:
+        self.policy.is_prior = not all(game.has_found_nothing for game in self._first_wins)
+        role = ", and is now the prior"
+        if not self.policy.is_prior:
+            role = ". It wins no more than random play, so the run goes on without a prior"
+        announce(f"step {step}: the warm start {reason}{role}")
+        self._progress = _Progress(is_learning=False, was_cut=was_cut)
+        self._begin_phase()
+
+    def judge_search(
+        self, collected: Sequence[Sequence[Played]], *, is_memorized: bool = False
+    ) -> dict[str, float]:
+        """Decide after a step of the search whether it plays, and whether it still gains.
+
+        ``is_memorized``: its wins may rest on a record of the training tasks, not on its networks.
+        """
         validation = self._validation
         episodes, _ = self._record(collected)
         for number in range(len(collected)):
             validation.add(number, self._by_prior[number], self._by_search[number])
         leads = validation.find_leads(self._scales)
         self.policy.plays_alone = bool(leads) and not is_clear_lead(leads)
-        if episodes:
-            self._progress.has_search_ended = self._is_search_done(episodes)
+        if not self.policy.is_prior:  # then a tie goes to the search
+            self.policy.plays_alone = is_clear_lead([-lead for lead in leads])
         metrics = {"warm_start/plays_alone": float(self.policy.plays_alone)}
-        if leads:
+        by_search = [one for played in self._by_search for one in played if one.error is None]
+        if leads and by_search:
+            wins = [episode.won for episode in by_search]
+            self._validation_trend.add(list(map(float, wins)), wins)
+            self._progress.searches = any(
+                _is_searched(choice) for one in by_search for choice in one.choices
+            )
+            metrics["validation/searches"] = float(self._progress.searches)
             metrics["validation/search_lead"] = fmean(leads)
-            metrics["validation/search_success"] = win_rate(validation.search)
-            metrics["validation/warm_start_success"] = win_rate(validation.prior)
+            if all(episode.success is not None for episode in by_search):
+                metrics["validation/search_success"] = win_rate(validation.search)
+                metrics["validation/warm_start_success"] = win_rate(validation.prior)
+        if episodes:
+            self._progress.has_search_ended = self._is_search_done(episodes, is_memorized)
         return metrics
 
-    def _is_search_done(self, episodes: Sequence[Played]) -> bool:
-        validation, span = self._validation, _SEARCH_SPAN
-        playing = validation.prior if self.policy.plays_alone else validation.search
-        if len(playing) >= TASKS and win_rate(playing) == 1:
-            span = _MIN_SEARCH_SPAN
-            if len({outcome.reward for outcome in playing.values()}) <= len(self._settings.games):
-                return True  # and no win is better than another
-        elif win_rate(validation.prior) >= 0.5:
-            states = (position.moment for episode in episodes for position in episode.positions)
-            characters = sum(len(s.observation) + sum(map(len, s.commands)) for s in states)
+    def _is_search_done(self, episodes: Sequence[Played], is_memorized: bool) -> bool:
+        validation, trend, is_alone = self._validation, self._trend, self.policy.plays_alone
+        playing = validation.prior if is_alone else validation.search
+        wins_all = len(playing) >= TASKS and win_rate(playing) == 1
+        if wins_all and (is_alone or not is_memorized):
+            rewards = {outcome.reward for outcome in playing.values()}
+            are_wins_equal = len(rewards) <= len(self._settings.games)
+            return are_wins_equal or trend.has_plateau(_MIN_SEARCH_SPAN)
+
+        states = (position.moment for episode in episodes for position in episode.positions)
+        characters = sum(len(s.observation) + sum(map(len, s.commands)) for s in states)
+        span = _SEARCH_SPAN
+        if wins_all or win_rate(validation.prior) >= 0.5:
             span = min(max(_SPAN_CHARACTERS // characters, _MIN_SEARCH_SPAN), span)
-        return self._progress.has_plateau(span)
+        if not self._options.adaptive_stop:
+            return trend.has_plateau(span)
+
+        if is_alone and span == _MIN_SEARCH_SPAN:
+            return len(trend.returns) >= _SLOW_SEARCH_STEPS
+        spans = {span}
+        if not is_alone or win_rate(playing) < 0.5:
+            patience = min(round(_SPAN_PER_DEFEATS * (1 - win_rate(playing))), MAX_SPAN)
+            spans.add(max(min(patience, _LONG_SPAN_CHARACTERS // characters), span))
+        # Exploration can hide a gain from the returns of training, so validation counts too.
+        trends = [trend, self._validation_trend] if playing else [trend]
+        return not any(one.is_rising(steps) for one in trends for steps in spans)
 
     def _record(
         self, collected: Sequence[Sequence[Played]]
     ) -> tuple[list[Played], list[list[float]]]:
-        """Add a step to the phase; return its whole episodes and their normalized rewards."""
-        episodes = self._scales.normalize_episodes(collected)
-        rewards = [
-            [*episode.rewards[:-1], episode.rewards[-1] + WIN_BONUS * bool(episode.success)]
-            for episode in episodes
-        ]
+        """Add a step to the phase; return the player's own episodes and normalized rewards."""
+        bonuses = []
+        for number, played in enumerate(collected):
+            whole, best = [one for one in played if one.error is None], self._best_returns[number]
+            for episode in whole:
+                best.add(episode.rewards, won=episode.won)
+            bonuses += [WIN_BONUS * bool(episode.success and best.wins_pay) for episode in whole]
+            if self._options.random_play and best.wins_pay:
+                self._first_wins[number].observe(whole)
+            else:
+                self._first_wins[number] = FirstWin()
+        episodes, rewards = [], []
+        for episode, bonus in zip(self._scales.normalize_episodes(collected), bonuses, strict=True):
+            if not is_random(episode):
+                episodes.append(episode)
+                rewards.append([*episode.rewards[:-1], episode.rewards[-1] + bonus])
         if episodes:
-            self._progress.add(list(map(sum, rewards)), episodes)
+            self._trend.add(list(map(sum, rewards)), [bool(one.success) for one in episodes])
         return episodes, rewards
 
     def save(self, folder: Path) -> None:
         """Write the warm start and the phase into a checkpoint."""
         self.policy.save(folder / "policy")
         state = {
-            "progress": asdict(self._progress),
+            "progress": asdict(self._progress) | asdict(self._trend),
+            "validation_trend": asdict(self._validation_trend),
+            "first_wins": list(map(asdict, self._first_wins)),
+            "best_returns": list(map(asdict, self._best_returns)),
             "scales": self._scales.largest,
             "validation": asdict(self._validation),
         }
@@ -273,11 +343,22 @@ class WarmStart:
 
     def _load(self, folder: Path) -> None:
         state = read_json(folder / _PHASE_FILE)
-        self._progress = _Progress(**state["progress"])
+        progress = state["progress"]
+        self._trend = Trend(returns=progress.pop("returns"), wins=progress.pop("wins"))
+        self._progress = _Progress(**progress)
+        if "first_wins" in state:  # since format 10
+            self._validation_trend = Trend(**state["validation_trend"])
+            self._first_wins = [FirstWin(**game) for game in state["first_wins"]]
+            self._best_returns = [BestReturns(**game) for game in state["best_returns"]]
         self._scales = RewardScales(state["scales"])
         self._validation = Validation.of(state["validation"])
         if self.is_learning:
             self._learner.load(folder / _LEARNER_FILE)
+
+
+def _is_searched(choice: Choice) -> bool:
+    """Return whether the kept graph or a search in either world model has made a choice."""
+    return bool(choice.statistics.get("searched", choice.notes.get("imagined_steps")))
 
 
 def _sample_instructions(env_id: str, settings: PlaySettings) -> Iterator[str]:

@@ -40,6 +40,7 @@ class WarmPolicy:
         boilerplates: of the instructions, one for each game.
         loop_trial: says whether the penalty counts.
         plays_alone: whether the run plays by this policy, since its search has shown no gain.
+        is_prior: false if it has found nothing, and so does not guide the search.
     """
 
     def __init__(self) -> None:
@@ -48,6 +49,7 @@ class WarmPolicy:
         self.boilerplates: list[Counter[str]] = []
         self.loop_trial = LoopTrial()
         self.plays_alone = True
+        self.is_prior = True
 
     def predict(self, features: TurnFeatures, *, penalizes: bool) -> Floats:
         """Return the probabilities [A]; none is 0."""
@@ -65,6 +67,7 @@ class WarmPolicy:
             "boilerplates": self.boilerplates,
             "loop_trial": asdict(self.loop_trial),
             "plays_alone": self.plays_alone,
+            "is_prior": self.is_prior,
         }
         write_json(folder / STATE_FILE, state)
         indices = np.flatnonzero(self._table[:, 1]).astype(np.int32)
@@ -86,6 +89,7 @@ class WarmPolicy:
             policy.boilerplates = list(map(Counter, state["boilerplates"]))
             policy.loop_trial = LoopTrial(**state["loop_trial"])
             policy.plays_alone = state["plays_alone"]
+            policy.is_prior = state.get("is_prior", True)
         except (OSError, SafetensorError, LookupError, TypeError, ValueError) as error:
             raise DataError(f"the warm start in {folder} is damaged: {error}") from None
         return policy

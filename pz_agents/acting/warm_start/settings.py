@@ -18,6 +18,14 @@ class WarmStartSettings(Settings):
     stop_early: bool = True
     """Whether its phase ends once its returns have stopped rising."""
 
+    random_play: bool = False
+    """Whether most training episodes are played at random while the run wins no more often than
+    random play. A warm start that has found nothing then ends early, and is no prior."""
+
+    adaptive_stop: bool = False
+    """Whether the run's `stop_early` holds beyond 80 `steps`, waits longer while wins are rare, and
+    ends a slow search sooner if it has no lead."""
+
     learning_rate: float = Field(default=0.25, gt=0, allow_inf_nan=False)
     """Learning rate of AdaGrad."""
 

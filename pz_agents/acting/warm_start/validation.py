@@ -6,6 +6,7 @@ it plays each task once. The search plays a few of them in each step, in a cycle
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -13,10 +14,12 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from pz_agents.acting.collector import Played
+from pz_agents.acting.returns import BestReturns
 from pz_agents.acting.reward_scales import RewardScales
 
 WIN_BONUS = 1.0
-"""Added to a won episode's normalized return, so that partial credit is not enough."""
+"""Added to a won episode's normalized return, so that partial credit is not enough; unless
+the rewards punish wins (``BestReturns``)."""
 
 TASKS = 48
 """Of each game."""
@@ -62,11 +65,15 @@ class Validation:
 
     def find_leads(self, scales: RewardScales) -> list[float]:
         """Return by how much the search's return is higher, in each task that both have played."""
+        best: defaultdict[int, BestReturns] = defaultdict(BestReturns)
+        for outcome in (*self.prior.values(), *self.search.values()):
+            best[outcome.game].add([outcome.reward], won=outcome.won)
         leads = []
         for key, search in self.search.items():
             if prior := self.prior.get(key):
                 lead = scales.normalize(search.game, search.reward - prior.reward)
-                leads.append(lead + WIN_BONUS * (search.won - prior.won))
+                bonus = WIN_BONUS * best[search.game].wins_pay
+                leads.append(lead + bonus * (search.won - prior.won))
         return leads
 
 

@@ -23,7 +23,6 @@ from typing import Any, Literal
 from pz_agents.acting.actor import BaseActor, PriorActor
 from pz_agents.acting.collector import Played, mean
 from pz_agents.acting.policy_files import policy_folder, read_part, read_settings
-from pz_agents.acting.warm_start.phase import RUN_STEPS
 from pz_agents.acting.warm_start.validation import Validation, is_clear_lead
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.errors import WrongModelError
@@ -395,7 +394,7 @@ class TaughtPlannerTrainer(WarmPlannerTrainer):
 
     @property
     def _stops_early(self) -> bool:
-        return self.settings.stop_early and self.settings.steps_without_model <= RUN_STEPS
+        return self.settings.stop_early and self.warm_start.may_stop_run
 
     def has_converged(self) -> bool:
         """Return whether the search with the model has had its steps, or is unlikely to lead."""

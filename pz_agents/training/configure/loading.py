@@ -53,6 +53,7 @@ from pz_agents.training.configure.recommended import explain_rule, lacks_model, 
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.route import Route, choose_route
 from pz_agents.training.configure.sources import list_sources, resolve
+from pz_agents.training.ending import has_open_length
 from pz_agents.training.resuming import began_without_recipe, keep_stored_values, read_stored_run
 from pz_agents.training.settings import (
     RunSettings,
@@ -393,6 +394,8 @@ def change_settings(saved: SomeSettings, given: Mapping[str, Any]) -> SomeSettin
     ]
     if "epochs" in changes:
         del values["steps"]
+    if has_open_length(saved) and changes.get("steps", saved.steps) != saved.steps:
+        changes.setdefault("stop_early", False)  # given steps are all taken, as in a new run
     new = merge_sources([*sources, Source(USER, type(saved)._read_given(changes))])
     merged = Merged(merge_settings(values, new.values), replace_origins(saved.origins, new.origins))
     return parse_merged(type(saved), merged, "train")

@@ -45,6 +45,7 @@ _MAX_EPISODES_PER_TASK = 2
 _SIGN_WORDS = {1: "clearly better than", 0: "not clearly different from", -1: "clearly worse than"}
 
 
+@added_from("never_wins")
 @dataclass(frozen=True, slots=True)
 class Comparison:
     """The three players in one environment.
@@ -68,6 +69,7 @@ class Comparison:
             where the reward replaces them as the measure.
         episodes_needed: about how many episodes would confirm a lead that is not clear yet; 0 if
             there is no such lead, or if more episodes would not help.
+        never_wins: whether ``after`` won no episode of a game that has wins and pays the reward.
     """
 
     env: str
@@ -83,6 +85,7 @@ class Comparison:
     success_change: int | None = None
     shares: Mapping[str, float] = field(default_factory=dict)
     episodes_needed: int = 0
+    never_wins: bool = False
 
     @property
     def learned(self) -> bool:
@@ -209,8 +212,11 @@ class Verdict:
         lines = []
         for comparison in self.comparisons:
             where = f" in {comparison.env}" if len(self.comparisons) > 1 else ""
+            no_wins = ""
+            if comparison.never_wins:
+                no_wins = "no episode was won" + (", though " if comparison.learned else "; ")
             lines += [
-                f"Verdict{where}: {comparison.headline()}",
+                f"Verdict{where}: {no_wins}{comparison.headline()}",
                 f"  {comparison.describe_episodes()}, with 95 % intervals:",
                 *comparison.table(),
             ]
@@ -324,6 +330,7 @@ def compare(
         for name in SHARES
         if len(columns.get(name, ()))
     }
+    never_wins = shares.get("after_success") == 0 and "reward" not in after
     before, after, random = choose_measures((before, after, random))
     is_whole_game = count == trained_tasks < _FEW_TASKS if trained_tasks is not None else count == 1
     clusters = () if is_whole_game else tasks
@@ -363,6 +370,7 @@ def compare(
         success_change=lead("before", "success") if "success" in after else None,
         shares=shares,
         episodes_needed=needed,
+        never_wins=never_wins,
     )
 
 

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from pz_agents.algorithms import imitates
 from pz_agents.methods import LEARN
+from pz_agents.training.ending import Ending, advise_training_on
 from pz_agents.training.resuming import find_decay
 from pz_agents.training.verdict import RUN, Comparison, Verdict, solves
 from pz_agents.training.verdict.advice import Advice
@@ -37,6 +38,7 @@ def find_cause(
     advice: Advice,
     lines: Sequence[Mapping[str, Any]],
     played: Sequence[Trajectory],
+    ending: Ending | None = None,
 ) -> Cause | None:
     """Return what keeps a run from learning more; None if nothing is left to explain.
 
@@ -46,18 +48,19 @@ def find_cause(
         advice: knows which other settings or method to try.
         lines: of ``metrics.jsonl``.
         played: the trained player's episodes of the verdict.
+        ending: why the run has stopped; None: it has taken its `steps`.
     """
     failed = [c for c in verdict.comparisons if c.before and not (c.learned or c.was_solved)]
     if not failed and all(solves(c.after) for c in verdict.comparisons):
         return None
-    more = _train_longer(settings, 2 * verdict.step)
+    ending = ending or Ending(verdict.step)
+    more = _train_longer(settings, ending)
     thirds = [] if imitates(settings.algorithm) else pool_thirds(lines, settings)
     rising = None
     if thirds and thirds[2].exceeds(thirds[1]):
         rising = Cause(f"The training reward was still rising, {_span(*thirds[1:])}.", more)
     if not failed:
-        has_converged = getattr(settings, "stop_early", False) and verdict.step < settings.steps
-        return None if has_converged else rising
+        return None if ending.reason == "converged" else rising
     if all(comparison.has_too_few_tasks for comparison in failed):
         return Cause(
             f"A difference can be clear only over {FEWEST_SAMPLES} or more held-out tasks. Give "
@@ -154,11 +157,11 @@ def _find_invalid_actions(
     return Cause(f"{text} {advice.for_invalid_actions()}.", ("pz-agents", "episodes", RUN))
 
 
-def _train_longer(settings: Any, steps: int) -> tuple[str, ...]:
+def _train_longer(settings: Any, ending: Ending) -> tuple[str, ...]:
     """Return the command that extends the run, or repeats it if its rate has decayed."""
     if find_decay(settings):
-        return _train_again(f"steps={steps}")
-    return "pz-agents", "train", "--out", RUN, "--steps", str(steps)
+        return _train_again(f"steps={2 * ending.step}")
+    return advise_training_on(settings, ending, RUN)
 
 
 def _train_again(setting: str) -> tuple[str, ...]:

@@ -24,6 +24,7 @@ from pz_agents.rollout.failures import is_scored
 from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import RandomAgent
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.ending import read_ending
 from pz_agents.training.inputs import starting_models
 from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
@@ -177,7 +178,8 @@ class Judge:
         assert verdict is not None
         lines = read_metrics(self._folder / "metrics.jsonl")
         self._advice.rebuilds_start = "rebuilds_start" in self._stored
-        cause = find_cause(verdict, self._settings, self._advice, lines, after.episodes)
+        ending = read_ending(self._folder, self._settings)
+        cause = find_cause(verdict, self._settings, self._advice, lines, after.episodes, ending)
         notes = [*self._list_limits(verdict, after.episodes), *([cause.text] if cause else [])]
         command = [*cause.command, *self._advice.limit_flags] if cause and cause.command else []
         values |= {"notes": notes, "command": command}

@@ -14,6 +14,7 @@ from pz_agents.cli import app
 from pz_agents.commands.train_console import show_result
 from pz_agents.policy_records.trained_tasks import count_trained, task_key
 from pz_agents.priorzero.trainer import PriorZeroTrainer
+from pz_agents.training.ending import Ending
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict import Verdict, build_verdict, compare, judge, read_verdict
@@ -75,6 +76,7 @@ def test_only_a_player_ahead_of_its_start_and_of_chance_has_learned(before, afte
 def test_success_is_shown_beside_partial_credit():
     before, after = ({"success": [0] * 20, "score": [score] * 20} for score in (0.1, 0.6))
     comparison = compare(LINE, before, after, before)
+    assert str(Verdict(1, (comparison,))).startswith("Verdict: no episode was won, though it")
     assert comparison.headline().startswith("it learned. Score")
     assert comparison.headline().endswith("success has not clearly risen.")
     assert all("success   0.0 %" in line and "score" in line for line in comparison.table())
@@ -281,7 +283,9 @@ def test_converged_run_is_advised_no_more_steps(steps):
     values = {"env": LINE, "algorithm": "planner", "steps": steps, "stop_early": True}
     settings = settings_of(values)
     verdict = Verdict(30, (compare(LINE, wins(2), wins(25), wins(2)),))
-    assert (find_cause(verdict, settings, Advice(settings), lines, []) is None) == (steps > 30)
+    ending = Ending(30, "converged" if steps > 30 else "steps")
+    cause = find_cause(verdict, settings, Advice(settings), lines, [], ending)
+    assert (cause is None) == (steps > 30)
 
 
 def test_more_steps_are_advised_where_only_the_retries_win():

@@ -1,0 +1,65 @@
+"""Why a run has ended, as ``ending.json`` records it, and the command that trains it on."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+from pz_agents.training._run_files import read_json, write_json
+from pz_envs.errors import DataError
+
+ENDING = "ending.json"
+
+StopReason = Literal["steps", "converged", "max_env_steps", "early_stopping", "requested"]
+
+
+class Ending(NamedTuple):
+    """A run's last step, and why it was the last.
+
+    is_warm_start_cut: its limit has frozen a warm start that should learn on.
+    """
+
+    step: int
+    reason: StopReason = "steps"
+    is_warm_start_cut: bool = False
+
+
+def write_ending(folder: Path, ending: Ending) -> None:
+    """Record the ending of the run in ``folder``."""
+    write_json(folder / ENDING, ending._asdict(), indent=1)
+
+
+def read_ending(folder: Path, settings: Any) -> Ending:
+    """Return a finished run's ending. One without a record counts as having taken its `steps`."""
+    try:
+        return Ending(**read_json(folder / ENDING))
+    except (DataError, TypeError):
+        return Ending(settings.steps)
+
+
+def has_open_length(settings: Any) -> bool:
+    """Return whether `steps` may be only a limit, so that a resumed run may be given fewer."""
+    warm_start = getattr(settings, "warm_start", None)
+    return bool(warm_start and warm_start.adaptive_stop)
+
+
+def advise_training_on(settings: Any, ending: Ending, run: str) -> tuple[str, ...]:
+    """Return the words of the command that trains on the run in the folder ``run``."""
+    if ending.is_warm_start_cut:
+        # A resumed run keeps its warm start frozen. Another seed gives the new run other tasks.
+        warm_steps = settings.warm_start.steps
+        added = max(type(settings.warm_start)().steps - warm_steps, 0)
+        return (
+            *("pz-agents", "train", "--config", f"{run}/config.json", "--from", run),
+            *("--seed", str(settings.seed + 1), "--steps", str(settings.steps + added)),
+            *("--set", f"warm_start.steps={warm_steps + added}", "--out", f"{run}-2"),
+        )
+    resume = "pz-agents", "train", "--out", run
+    steps = 2 * ending.step
+    if ending.reason == "max_env_steps":
+        budget = f"max_env_steps={2 * settings.max_env_steps}"
+        return *resume, "--steps", str(max(steps, settings.steps)), "--set", budget
+    may_lower = has_open_length(settings) and steps < settings.steps
+    if ending.reason != "steps" and steps <= settings.steps and not may_lower:
+        steps = 2 * settings.steps
+    return *resume, "--steps", str(steps)
