@@ -149,6 +149,9 @@ class PlannerTrainer(ActingTrainer):
         return PlannerActor(self.policy, texts, settings, slots=settings.slots, explore=explore)
 
     def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
+        return self._train_networks(episodes, step)
+
+    def _train_networks(self, episodes: list[Played], step: int) -> dict[str, float]:
         settings, policy = self.settings, self.policy
         finished = [play for actor in self._collecting for play in actor.finished]
         plays, random = finished[-settings.capacity :], generator(settings.seed, "learn", step)

@@ -142,7 +142,7 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
 
     @property
     def has_both_priors(self) -> bool:
-        """Whether a language model follows a warm start; see ``with_model.py``."""
+        """Whether a language model follows a warm start; see ``phases.py``."""
         return self.warm_start is not None and self.language is not None
 
     @property
