@@ -223,7 +223,9 @@ class WarmStart:
                 if episode.won and is_random(episode) and best.wins_pay:
                     self._learner.imitate([choice.root for choice in episode.choices])
         if step >= self._options.steps:
-            self._hand_over(step, "has taken its `warm_start.steps`", was_cut=True)
+            self._hand_over(
+                step, "has taken its `warm_start.steps` (--from trains it on)", was_cut=True
+            )
         elif self._options.stop_early and self._trend.is_solved:
             self._hand_over(step, "wins nearly every episode")
         elif self._options.stop_early and self._is_stuck():

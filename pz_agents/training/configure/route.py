@@ -80,7 +80,7 @@ class Route:
     """The choices, each with its reason. A world model that the user names has no reason.
 
     pupil: the language model that follows the warm start.
-    warning: says which given setting has selected this route in place of another.
+    warning: says how to get another route, which the user may have expected.
     """
 
     world_model: str = "latent"
@@ -135,6 +135,7 @@ class _Rule(NamedTuple):
     has_warm_start: bool | None
     reason: str
     holds: Callable[[_Run], object]
+    warning: str = ""
 
 
 # fmt: off
@@ -164,9 +165,10 @@ _RULES = (
           lambda run: run.may_guide and not _is_local_chat_model(str(run.model))),
     _Rule("latent", None, "the settings say how the language model is used",
           lambda run: run.may_guide and _sets_model_use(run)),
-    _Rule("latent", None, "on GPUs a large model guides from the first step, as in the paper; pz "
-          "has not measured that. world_model=text adds a warm start, which teaches the model",
-          lambda run: run.may_guide and _is_large_on_gpu(run) and _suits_warm_start(run)),
+    _Rule("latent", None, "on GPUs a large model guides from the first step, as in the paper",
+          lambda run: run.may_guide and _is_large_on_gpu(run) and _suits_warm_start(run),
+          "pz has not measured this method with a large model on new tasks. world_model=text adds "
+          "a warm start, which learns the game first and then teaches the model"),
     _Rule("latent", None, "the game lists too many commands for a language model",
           lambda run: run.may_guide and hides_list(run.given)),
 
@@ -231,11 +233,12 @@ def choose_route(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool)
 def _apply_rules(given: Mapping[str, Any], trainer: str) -> Route:
     run = _Run(_add_presets(given, trainer), trainer)
     has_warm_start: bool | None = None
-    world_model_reason = warm_start_reason = ""
+    world_model_reason = warm_start_reason = warning = ""
     for rule in _RULES:
         decided = run.world_model if rule.has_warm_start is None else has_warm_start
         if decided is not None or not rule.holds(run):
             continue
+        warning = warning or rule.warning
         if rule.has_warm_start is not None:
             has_warm_start, warm_start_reason = rule.has_warm_start, rule.reason
         if run.world_model is None:
@@ -247,6 +250,7 @@ def _apply_rules(given: Mapping[str, Any], trainer: str) -> Route:
         has_warm_start=bool(has_warm_start),
         warm_start_reason=warm_start_reason,
         pupil=run.model if teaches else None,
+        warning=warning,
     )
 
 

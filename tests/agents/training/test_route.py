@@ -55,6 +55,14 @@ def test_setting_of_the_usual_route_is_silent(caplog):
     assert "selects another method" not in caplog.text
 
 
+def test_gpu_run_names_the_warm_start(caplog, monkeypatch):
+    monkeypatch.setenv("PZ_OFFLINE", "1")
+    given = {"model": "Qwen/Qwen2.5-1.5B-Instruct", "preset_gpus": "1x80"}
+    assert recommended(**given).warm_start is None
+    assert "world_model=text adds a warm start" in caplog.text
+    assert recommended(**given, world_model="text").warm_start
+
+
 def test_settings_of_one_world_model_are_listed():
     latent, text = (
         load_trainer(name).Settings.model_fields.keys()
