@@ -257,7 +257,8 @@ def describe_phase(job: Job) -> str:
     if job.progress.get(RATE_LIMITED):
         return f"{text}, waits for a rate limit"
     left = _duration(phase_seconds_left(job.progress))
-    return f"{text}, {left} left" if left else text
+    bound = "at most " if "is_limit" in job.progress else ""
+    return f"{text}, {bound}{left} left" if left else text
 
 
 def describe_time_left(seconds: float | None) -> str:

@@ -92,7 +92,7 @@ class Progress:
 
     Beside ``done`` of ``total`` it says where the phase began (``from``) and its ``seconds`` so
     far, from which a reader can tell what is left. A phase ``is_stage`` if steps of another cost
-    may follow it.
+    may follow it, and ``is_limit`` if it usually ends well before ``total``.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -102,7 +102,9 @@ class Progress:
         self._began = 0.0
         self._from = 0
 
-    def __call__(self, phase: str, done: int, total: int, *, is_stage: bool = False) -> None:
+    def __call__(
+        self, phase: str, done: int, total: int, *, is_stage: bool = False, is_limit: bool = False
+    ) -> None:
         """Report ``done`` of ``total`` in ``phase``; the first and last report are always seen."""
         now = time.monotonic()
         if phase != self._phase:
@@ -113,6 +115,8 @@ class Progress:
         values = {"phase": phase, "done": done, "total": total, "from": self._from}
         if is_stage:
             values["is_stage"] = True
+        if is_limit:
+            values["is_limit"] = True
         temporary = self._path.with_suffix(".new")  # not synced: it is of no use after a crash
         temporary.write_text(json.dumps(values | {"seconds": round(now - self._began, 3)}), "ascii")
         temporary.replace(self._path)
@@ -245,6 +249,7 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     from pz_agents.algorithms import find_trainer
     from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.llm_rl.modes import train_both
+    from pz_agents.training.ending import has_open_length
     from pz_agents.training.progress import current_stage
     from pz_agents.training.run import draws_plots
 
@@ -252,7 +257,8 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
         if (stage := current_stage()) and stage.then:
             progress(stage.name, step, stage.last_step, is_stage=True)
         else:
-            progress("train", step, stage.last_step if stage else steps)
+            is_limit = has_open_length(settings) and settings.stop_early
+            progress("train", step, stage.last_step if stage else steps, is_limit=is_limit)
 
     settings, run = training_settings(spec), folder / store.TRAIN
     if spec.sft:

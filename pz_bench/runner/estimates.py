@@ -25,6 +25,7 @@ from pz_agents.models.prices import Price, price_of
 from pz_agents.priorzero.served import is_served
 from pz_agents.prompting.conversation import TEMPLATES
 from pz_agents.sdk.loading import BUILT_IN, load_object
+from pz_agents.training.ending import has_open_length
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
@@ -38,6 +39,9 @@ EVALUATED_REPLY = 128
 
 REFLECTION = 1.3
 """Reports and guided retries of algorithms that reflect, beside the tokens of their attempts."""
+
+_USUAL_STEPS = 80
+"""Most runs that stop by themselves have ended by then."""
 
 _BRIEF_TOKENS = 30
 """Tokens of an observation for `mini`, whose prompts are brief and whose tokens are whole words."""
@@ -286,7 +290,8 @@ def _collected_turns(settings: Any) -> float:
     """Return the turns that a trainer of ``TRAINERS`` plays in its whole training."""
     turns = getattr(settings, "turns_per_step", None)
     turns = turns or settings.episodes_per_step * max(1.0, USED_TURNS * settings.max_turns)
-    return float(settings.steps * turns)
+    is_limit = has_open_length(settings) and settings.stop_early
+    return float(turns * (min(settings.steps, _USUAL_STEPS) if is_limit else settings.steps))
 
 
 def _hours_without_model(spec: CellSpec, settings: Any) -> float | None:

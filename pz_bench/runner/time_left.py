@@ -33,7 +33,7 @@ class TimeLeft:
         known = {job.id: 0.0 for job in jobs if job.state == "done"}
         for job in running:
             seconds = phase_seconds_left(job.progress)
-            if seconds is not None and "is_stage" not in job.progress:
+            if seconds is not None and job.progress.keys().isdisjoint({"is_stage", "is_limit"}):
                 known[job.id] = seconds
         if not known or not (running or pending):
             return None
