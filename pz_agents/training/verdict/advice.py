@@ -11,11 +11,14 @@ from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.methods import LEARN
 from pz_agents.training._run_files import read_json
 from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
+from pz_agents.training.inputs import list_models
 from pz_agents.training.spending import read_bill
+from pz_agents.training.verdict.start import SMALL_BUNDLED
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
 _TASK_SETTINGS = ("datasets", "envs", "reward_function", "reward_model")
+_PRETRAINED_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
 class Advice:
@@ -103,6 +106,16 @@ class Advice:
             if settings.origin_of("options", name).kind == "user":
                 given.setdefault("options", {})[name] = value
         return advise_command(given, has_no_list=self.lists_commands is False)
+
+    def pretrained_command(self) -> list[str]:
+        """Return the command that teaches the game to a pretrained model, if the run has none."""
+        settings = self._settings
+        has_own_task = any(getattr(settings, name, None) for name in _TASK_SETTINGS)
+        is_pretrained = not SMALL_BUNDLED.issuperset(list_models(settings))
+        if has_own_task or is_pretrained or not self.lists_commands:
+            return []
+        tasks = self._select_tasks()
+        return advise_command({"algorithm": "priorzero", **tasks, "model": _PRETRAINED_MODEL})
 
     def _planner_command(self) -> list[str]:
         algorithm = getattr(self._settings, "own_algorithm", "")

@@ -23,6 +23,8 @@ _MOST = 0.5
 _NEARLY_ALL = 0.9
 _HARDLY_ANY = 0.1
 _RATE_FACTOR = 3
+_MEMORISING_GAP = 0.25
+"""Between the share of wins in training, and the upper end of its interval on new tasks."""
 
 
 class Cause(NamedTuple):
@@ -56,6 +58,8 @@ def find_cause(
     ending = ending or Ending(verdict.step)
     more = _train_longer(settings, ending)
     thirds = [] if imitates(settings.algorithm) else pool_thirds(lines, settings)
+    if thirds and (cause := _find_memorising(verdict, settings, advice, lines)):
+        return cause
     rising = None
     if thirds and thirds[2].exceeds(thirds[1]):
         rising = Cause(f"The training reward was still rising, {_span(*thirds[1:])}.", more)
@@ -110,6 +114,33 @@ def list_cut(played: Sequence[Trajectory], *, by_game: bool) -> list[Trajectory]
         for episode in played
         if episode.truncated == "turns" and episode.cut_by_game == by_game and not episode.success
     ]
+
+
+def _find_memorising(
+    verdict: Verdict, settings: Any, advice: Advice, lines: Sequence[Mapping[str, Any]]
+) -> Cause | None:
+    """Return the cause of a run that wins its training tasks, and loses new ones."""
+    comparison, *other_games = verdict.comparisons
+    wins, held_out = _read_metric(lines, "success"), comparison.after.get("success")
+    # The wins of training mix all games, and those of retries have had a hint.
+    if other_games or not wins or held_out is None or _read_metric(lines, "improve"):
+        return None
+    if comparison.trained_tasks is None or comparison.trained_tasks >= _MOST * comparison.tasks:
+        return None
+    won = statistics.fmean(wins[-max(len(wins) // 3, 1) :])
+    if not held_out.mean < _MOST < won or won - held_out.high < _MEMORISING_GAP:
+        return None
+    text = (
+        f"It won {won:.0%} of its last training episodes, but {held_out.mean:.0%} of the new "
+        "tasks. It has probably memorised its training tasks, so more steps will not help."
+    )
+    if command := advice.pretrained_command():
+        return Cause(f"{text} Give it more varied tasks, or a pretrained model.", command)
+    text += " Give it more varied tasks, or a stronger pretrained model."
+    if getattr(settings, "has_both_priors", False) and not verdict.model_alone:
+        alone = "pz-agents", "eval", "--agent", RUN, "--set", "mode=llm"
+        return Cause(f"{text} Its model may play new tasks better alone.", alone)
+    return Cause(text)
 
 
 def _advise_on_plateau(

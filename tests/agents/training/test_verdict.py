@@ -201,6 +201,27 @@ def test_warning_blames_max_turns_only_if_reached(turns):
     assert warnings.has_said("max_turns") == (turns == 20)
 
 
+@pytest.mark.parametrize(
+    ("in_training", "won", "trained_tasks", "has_memorised"),
+    [
+        (0.9, 4, 0, True),
+        (0.9, 14, 0, True),
+        (0.9, 30, 0, False),
+        (0.3, 4, 0, False),
+        (0.9, 4, 40, False),
+        (0.9, 4, None, False),
+    ],
+)
+def test_memorising_is_advised_a_model(in_training, won, trained_tasks, has_memorised):
+    lines = [{"reward": 0.02 * step, "success": in_training} for step in range(30)]
+    settings = settings_of({"env": LINE, "algorithm": "planner"})
+    tasks = list(map(str, range(40)))
+    verdict = Verdict(30, (compare(LINE, wins(2), wins(won), wins(2), tasks, trained_tasks),))
+    cause = find_cause(verdict, settings, Advice(settings), lines, [])
+    assert ("memorised" in cause.text) == ("--model" in cause.command) == has_memorised
+    assert ("--steps" in cause.command) != has_memorised
+
+
 def test_plateau_at_random_gets_no_more_steps():
     lines = [{"reward": reward, "reward_std": 0.1} for reward in (0.0, 0.5, 0.5)]
     settings = settings_of({"env": LINE, "algorithm": "learn"})
