@@ -21,6 +21,7 @@ _LATER = {
     "language": ("propose", "proposals", "keep_replies", "template"),
     "language_learner": ("linear_decay", "trained_layers"),
     "warm_start": ("random_play", "adaptive_stop"),
+    "teaching": ("fair_trial", "stop_early"),
     "tuning": ("recurring_states", "seek_wins", "vary_arguments"),
     "frontier": (
         "grow_to",
@@ -47,7 +48,7 @@ def drop_new_defaults(values: dict[str, Any], settings: Any) -> None:
         part: Any = getattr(settings, section, None)
         for name in names if part is not None else ():
             if getattr(part, name) == type(part).model_fields[name].default:
-                values[section].pop(name, None)
+                values.get(section, {}).pop(name, None)
     if values.get("tuning", {}).get("drop_partial_credit") is False:  # as planners were up to 0.5.0
         del values["tuning"]["drop_partial_credit"]
 

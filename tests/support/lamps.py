@@ -27,6 +27,15 @@ class Lamps(TextEnv):
         return Outcome("Done.", float(won), float(won), True, won, admissible_commands=COMMANDS)
 
 
+class NamedLamps(Lamps):
+    """Every task has a word of its own."""
+
+    def _start(self, seed, options):
+        super()._start(seed, options)
+        name = "".join(chr(ord("a") + int(digit)) for digit in str(seed))
+        return Outcome(f"Lamp {name} is {self._colour}", 0.0, admissible_commands=COMMANDS)
+
+
 class WrongPrior(LanguagePrior):
     """Is sure of a bell, and ranks the buttons last."""
 

@@ -55,6 +55,7 @@ from pz_agents.priorzero.prior import (
     make_prior,
 )
 from pz_agents.priorzero.settings import PriorZeroSettings, check_engines, place_learner
+from pz_agents.priorzero.text.fair_trial import FAIR_TASKS
 from pz_agents.priorzero.text.learned_prior import LearnedPrior
 from pz_agents.priorzero.text.prior_weights import PriorWeights, discounted_returns
 from pz_agents.priorzero.text.short_look import choose_kind
@@ -185,6 +186,8 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         """The assumed turns of a model that follows a warm start, if no phase ends early."""
         phases = self.teaching
         episodes = TASKS * phases.trial + phases.guided_steps * phases.guided_episodes
+        if phases.fair_trial and (phases.trial or self.trains_language):
+            episodes += FAIR_TASKS
         return episodes * max(USED_TURNS * self.max_turns, 1)
 
     def estimate_tokens(self) -> RunTokens:

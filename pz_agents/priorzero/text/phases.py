@@ -5,16 +5,18 @@
    (``imitation.py``), without their loops (``shortening.py``).
 3. The model is frozen, and is the prior of the search.
 
-The run's agent is the teacher, unless the model alone or the search with it clearly leads on the
-trial's tasks. The counters include every episode, also those of the trial and the replays.
+A trial decides whether the teacher or the model alone is the run's agent: the one before the
+teaching or, with `fair_trial`, the last one (``fair_trial.py``). The search with the model takes
+over if it clearly leads on that trial's tasks. The counters include trials and replays too.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import statistics
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from pathlib import Path
@@ -23,7 +25,7 @@ from typing import Any, Literal
 from pz_agents.acting.actor import BaseActor, PriorActor
 from pz_agents.acting.collector import Collector, Played, mean
 from pz_agents.acting.policy_files import policy_folder, read_part
-from pz_agents.acting.warm_start.validation import Validation, is_clear_lead
+from pz_agents.acting.warm_start.validation import MIN_LEAD_Z, Validation, is_clear_lead
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.models import starting_model
 from pz_agents.planner.policy import Policy
@@ -35,6 +37,7 @@ from pz_agents.priorzero.prior_trainer import (
     start_engines,
     start_ranks,
 )
+from pz_agents.priorzero.text.fair_trial import FairTrial, find_words, play_fair_trial
 from pz_agents.priorzero.text.imitation import ImitationTrainer, write_random_model
 from pz_agents.priorzero.text.on_planner import GuidedPlannerActor, GuidedPlannerSettings
 from pz_agents.priorzero.text.prior_weights import PriorWeights
@@ -47,6 +50,7 @@ from pz_agents.priorzero.text.shortening import (
 )
 from pz_agents.priorzero.text.teaching import load_own_prior
 from pz_agents.priorzero.text.trial import (
+    STOP_Z,
     TASKS,
     Trial,
     find_leads,
@@ -58,7 +62,7 @@ from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.runtime import Runtime
-from pz_agents.training._run_files import write_json
+from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.progress import Stage, announce
 from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
@@ -66,6 +70,7 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import derive_seed
 
 _STATE_FILE = "teaching.json"
+_WORDS_FILE = "known_words.json"
 _RANDOM_START = "random-start"
 
 _MAX_LENGTH = 2.0
@@ -73,6 +78,9 @@ _MAX_LENGTH = 2.0
 
 _FEW_LOST = 2
 """A leader that has lost no more of the trial's tasks leaves hardly any room for a clear lead."""
+
+_LOW_LOSS = 1.0
+"""Nats an episode. Above this the model seldom repeats a lesson, and gets no early trial."""
 
 _logger = logging.getLogger(__name__)
 
@@ -84,6 +92,8 @@ class _State:
     began: the last step before this phase. trial: its result, in words.
     leader: the better player of the trial, as a ``mode`` of the agent.
     outcomes: of the leader as ``prior``, and of the search with the model as ``search``.
+    seeds: of the tasks of these outcomes, after a fair trial.
+    has_caught_up: a trial has ended the teaching, as the model plays as well as its teacher.
     """
 
     phase: Literal["without model", "teaching", "guided"] = "without model"
@@ -93,6 +103,8 @@ class _State:
     is_taught: bool = False
     leader: Literal["teacher", "llm"] = "teacher"
     outcomes: Validation = field(default_factory=Validation)
+    seeds: list[int] = field(default_factory=list)
+    has_caught_up: bool = False
 
     @classmethod
     def read(cls, policy: Path) -> _State:
@@ -102,7 +114,9 @@ class _State:
     @property
     def player(self) -> str:
         """The ``mode`` that plays best."""
-        return "guided" if is_clear_lead(find_leads(self.outcomes)) else self.leader
+        # The networks may have memorised the few tasks that a model has lost in a tie.
+        z = STOP_Z if self.seeds and self.leader == "llm" else MIN_LEAD_Z
+        return "guided" if is_clear_lead(find_leads(self.outcomes), z) else self.leader
 
 
 def read_player(policy: Path) -> str:
@@ -113,7 +127,7 @@ def read_player(policy: Path) -> str:
 class Teaching:
     """Plays the steps that have the language model, trains it, and knows the best player.
 
-    Only ``learn`` and ``advance`` change what is saved.
+    ``collect`` changes nothing that is saved.
 
     Args:
         policy: the planner's networks, for the search with the model.
@@ -140,6 +154,9 @@ class Teaching:
         self.settings, self._game, self._policy = settings, game, policy
         self._build_teacher = build_teacher
         self._state = _State.read(resumed / "policy") if resumed else _State()
+        self._known_words: set[str] = set()
+        if resumed and settings.teaching.fair_trial:
+            self._known_words.update(read_json(resumed / _WORDS_FILE)["words"])
         self._trial: Trial | None = None
         self._rows: list[TrainRow] = []
         self.extra: list[Played] = []
@@ -199,6 +216,11 @@ class Teaching:
         play = self._play_teacher if self._state.phase == "teaching" else self._play_guided
         return play(step)
 
+    def note_words(self, episodes: Sequence[Played]) -> None:
+        """Record the words of episodes that a player learns from."""
+        if self.settings.teaching.fair_trial:
+            self._known_words |= find_words(p for episode in episodes for p in episode.positions)
+
     def learn(self, step: int) -> dict[str, float]:
         """Teach the model or, after that, judge the search with it; return the metrics."""
         if self._state.phase == "teaching":
@@ -216,21 +238,23 @@ class Teaching:
                 state.phase, state.began = "teaching", step
         elif state.phase == "teaching":
             is_over = step >= state.began + settings.teaching.steps
-            if is_over or not self._teaches():
+            if is_over or state.has_caught_up or not settings.trains_language:
                 state.phase, state.began = "guided", step
 
     def _teaches(self) -> bool:
         """Return whether the model can learn, and has not held its own in this step's trial."""
-        leads = find_leads(self._trial.compare()) if self._trial else []
-        return self.settings.trains_language and (not leads or sum(leads) < 0)
+        return self.settings.trains_language and not (self._trial and self._trial.has_caught_up)
 
     def _play_teacher(self, step: int) -> list[Played]:
         """Play the trial if it is due, and the teacher's episodes; write the rows to learn from."""
         game, settings, trainer = self._game, self.settings, self.prior_trainer
         teacher = self._build_teacher()
         if step == self._state.began + 1:
-            prior = trainer.prior if settings.teaching.trial else None
-            self._trial = play_trial(game, settings, teacher, prior)
+            if settings.teaching.fair_trial and settings.teaching.trial:
+                self._trial = self._play_fair_trial(step)
+            else:
+                prior = trainer.prior if settings.teaching.trial else None
+                self._trial = play_trial(game, settings, teacher, prior)
             self.extra += self._trial.by_model
             if not self._teaches():
                 return self._trial.by_teacher
@@ -245,6 +269,18 @@ class Teaching:
             if sum(len(row.ids) for row in self._rows) >= settings.teaching.tokens_per_step:
                 break
         return played
+
+    def _play_fair_trial(self, step: int) -> FairTrial:
+        players = self._build_teacher(), self.prior_trainer.prior
+        key = f"{step}/{self._state.is_taught}"  # the first step may have two trials
+        return play_fair_trial(
+            self._game,
+            self.settings,
+            *players,
+            known_words=self._known_words,
+            key=key,
+            is_pretrained=not self.settings.teaching.random_weights,
+        )
 
     def _shorten_best(self, played: Sequence[Played], texts: Texts) -> Iterator[Episode]:
         """Yield the won episodes without their loops; if there is none, those that earned most."""
@@ -277,13 +313,36 @@ class Teaching:
             _logger.warning("the language model was not taught: its teacher earned no reward")
         return metrics
 
+    def try_taught_model(self, step: int, metrics: Mapping[str, float]) -> list[Played]:
+        """Play a fair trial if ``learn`` and its ``metrics`` make one due; return its episodes."""
+        if not self._is_trial_due(step, metrics.get("train/llm_sft_loss", math.inf)):
+            return []
+        trial = self._play_fair_trial(step)
+        self._record_trial(trial, step)
+        return trial.by_teacher + trial.by_model
+
+    def _is_trial_due(self, step: int, token_loss: float) -> bool:
+        """Return whether the teaching has had its steps, or may have nothing left to teach."""
+        state, phases = self._state, self.settings.teaching
+        if not (phases.fair_trial and state.is_taught and state.phase == "teaching"):
+            return False
+        if step >= min(state.began + phases.steps, self.settings.steps):
+            return True
+        if not (phases.stop_early and self._rows):
+            return False
+        return token_loss * mean([row.mask.sum() for row in self._rows]) < _LOW_LOSS
+
     def _record_trial(self, trial: Trial, step: int) -> None:
-        state, outcomes = self._state, trial.compare()
-        if is_clear_lead(find_leads(outcomes)):
-            state.leader = "llm"
-        state.outcomes = Validation(outcomes.search if state.leader == "llm" else outcomes.prior)
+        state, phases = self._state, self.settings.teaching
+        state.has_caught_up = trial.has_caught_up and (phases.stop_early or not state.is_taught)
+        state.leader = "llm" if trial.prefers_model else "teacher"
+        by_leader = trial.by_model if trial.prefers_model else trial.by_teacher
+        state.outcomes = Validation()
+        state.outcomes.add(0, by_leader[:TASKS], ())
+        if phases.fair_trial:
+            state.seeds = [one.env_seed for one in by_leader[:TASKS] if one.error is None]
         if trial.by_model:
-            state.trial = trial.describe()
+            state.trial = trial.describe("taught" if state.is_taught else "initial")
             if self.settings.trains_language and not self._teaches():
                 state.trial += (
                     " So it is not taught. With warm_start=none it learns from its own search."
@@ -293,8 +352,9 @@ class Teaching:
     def _play_guided(self, step: int) -> list[Played]:
         """Let the search with the model play some of the trial's tasks, and training episodes."""
         game, episodes = self._game, self.settings.teaching.guided_episodes
-        count, seeds = min(episodes // 2, TASKS), list_seeds(self.settings.seed)
-        tasks = [seeds[number % TASKS] for number in range(step * count, (step + 1) * count)]
+        seeds = self._state.seeds or list_seeds(self.settings.seed)
+        count = min(episodes // 2, len(seeds))
+        tasks = [seeds[number % len(seeds)] for number in range(step * count, (step + 1) * count)]
         self.extra = game.play_tasks(self._build_guided(explore=False), tasks)
         self.explorer = self._build_guided(explore=True)
         return game.collect(step, self.explorer, self.extra, episodes)
@@ -347,7 +407,8 @@ class Teaching:
         state = self._state
         caveats = [state.trial] if state.trial else []
         if state.player == "llm":
-            caveats.append("The language model plays alone: the search with it had no lead.")
+            reason = ": the search with it had no lead" if state.outcomes.search else ""
+            caveats.append(f"The language model plays alone{reason}.")
         elif state.player == "teacher":
             caveats.append("The run's agent plays without the language model, which gave no lead.")
             caveats += of_teacher
@@ -356,6 +417,8 @@ class Teaching:
     def save(self, folder: Path) -> None:
         """Write the phase, and a model that differs from `language.model`."""
         write_json(folder / "policy" / _STATE_FILE, asdict(self._state))
+        if self.settings.teaching.fair_trial:
+            write_json(folder / _WORDS_FILE, {"words": sorted(self._known_words)})
         if self._state.is_taught:
             self.prior_trainer.save(folder)
         elif self._inherited:

@@ -1,4 +1,4 @@
-"""Compares a language model with its teacher on a few training tasks, before it is taught.
+"""Compares a language model with its teacher on a few training tasks.
 
 The model's turns are expensive. So the trial ends as soon as the teacher clearly leads, and an
 episode ends when the model is stuck.
@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import statistics
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from pz_agents.acting.actor import BaseActor, Position, PriorActor
 from pz_agents.acting.collector import Collector, Played
@@ -22,14 +22,15 @@ from pz_envs.seeding import derive_seed
 
 TASKS = 16
 _ROUND = 4
-_STOP_Z = 1.7
+STOP_Z = 1.7
 """The teacher has this lead once it has won three tasks that the model has lost."""
 
 _SPARE_VISITS = 2
 """The model is stuck once it has seen a text so many times more than the teacher usually does."""
 
 
-class Trial(NamedTuple):
+@dataclass(frozen=True)
+class Trial:
     """The episodes of both players. The model may have played only the first tasks, or none."""
 
     by_teacher: list[Played]
@@ -41,8 +42,19 @@ class Trial(NamedTuple):
         outcomes.add(0, self.by_teacher, self.by_model)
         return outcomes
 
-    def describe(self) -> str:
-        """Return the wins and the mean rewards in the tasks that both have played."""
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the model has played at least as well as its teacher."""
+        leads = find_leads(self.compare())
+        return bool(leads) and sum(leads) >= 0
+
+    @property
+    def prefers_model(self) -> bool:
+        """Whether the model is to play in place of its teacher."""
+        return is_clear_lead(find_leads(self.compare()))
+
+    def describe(self, stage: str) -> str:
+        """Return the wins and the mean rewards of the teacher, and of the model at a ``stage``."""
         tasks = len(self.by_model)
         model, teacher = (
             f"{sum(bool(episode.success) for episode in played)} "
@@ -50,7 +62,7 @@ class Trial(NamedTuple):
             for played in (self.by_model, self.by_teacher[:tasks])
         )
         return (
-            f"Of {tasks} training tasks the initial model won {model}, and its teacher {teacher}."
+            f"Of {tasks} training tasks the {stage} model won {model}, and its teacher {teacher}."
         )
 
 
@@ -80,15 +92,27 @@ def play_trial(
     """Let the ``teacher`` play all tasks, and the model's ``prior`` as many as it takes."""
     seeds = list_seeds(settings.seed)
     trial = Trial(game.play_tasks(teacher, seeds), [])
-    if prior is None:
-        return trial
+    if prior is not None:
+        play_rounds(game, settings, trial, seeds, prior, is_decided=is_behind)
+    return trial
+
+
+def play_rounds(
+    game: Collector,
+    settings: PlaySettings,
+    trial: Trial,
+    seeds: Sequence[int],
+    prior: RootPrior,
+    *,
+    is_decided: Callable[[list[float]], bool],
+) -> None:
+    """Add the model's episodes to ``trial``, a few at a time, until its leads decide it."""
     usual = statistics.median(_count_visits(episode.positions) for episode in trial.by_teacher)
     actor = _TrialActor(settings, prior, usual + _SPARE_VISITS)
-    for first in range(0, TASKS, _ROUND):
+    for first in range(0, len(seeds), _ROUND):
         trial.by_model.extend(game.play_tasks(actor, seeds[first : first + _ROUND]))
-        if is_behind(find_leads(trial.compare())):
+        if is_decided(find_leads(trial.compare())):
             break
-    return trial
 
 
 def find_leads(outcomes: Validation) -> list[float]:
@@ -100,7 +124,7 @@ def find_leads(outcomes: Validation) -> list[float]:
 
 def is_behind(leads: Sequence[float]) -> bool:
     """Return whether a player with these ``leads`` is so far behind that it need not play on."""
-    return is_clear_lead([-lead for lead in leads], _STOP_Z)
+    return is_clear_lead([-lead for lead in leads], STOP_Z)
 
 
 def _count_visits(positions: Iterable[Position]) -> int:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.acting.actor import BaseActor, PriorActor
-from pz_agents.acting.collector import Played
+from pz_agents.acting.collector import Played, count_episodes
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
@@ -29,6 +29,7 @@ from pz_agents.priorzero.text.on_planner import GuidedPlannerActor, GuidedPlanne
 from pz_agents.priorzero.text.phases import Teaching, read_player
 from pz_agents.priorzero.text.teaching import load_own_prior
 from pz_agents.prompting.agents import ZeroShot
+from pz_agents.prompting.conversation import NATIVE
 from pz_agents.runtime import Runtime
 from pz_agents.training.progress import Stage, format_seconds
 from pz_agents.types import Trajectory
@@ -109,10 +110,13 @@ class TaughtPlannerTrainer(WarmPlannerTrainer):
             return TaughtPlannerAgent(folder=str(folder), **kwargs)
         kwargs = {name: value for name, value in kwargs.items() if name not in ("mode", "slots")}
         policy = policy_folder(folder)
-        language = read_settings(policy).language
+        settings = read_settings(policy)
+        language, template = settings.language, settings.language.template
+        if settings.teaching.fair_trial and template == "brief":
+            template = NATIVE  # to write commands, an untaught model needs the rules and the list
         spec = str(trained_model(policy) or language.model)
         recorded = read_play_record(spec).agent_kwargs(evaluation=True)
-        return ZeroShot(load_model(spec), **{"template": language.template, **recorded, **kwargs})
+        return ZeroShot(load_model(spec), **{"template": template, **recorded, **kwargs})
 
     @staticmethod
     def copy_policy(newest: Path, target: Path) -> None:
@@ -149,7 +153,11 @@ class TaughtPlannerTrainer(WarmPlannerTrainer):
 
     def learn(self, step: int) -> dict[str, float]:
         """Train what the step's phase trains, and begin the next phase if it is due."""
-        metrics = self._learn_with_model(step) if self.teaching.has_begun else super().learn(step)
+        if self.teaching.has_begun:
+            metrics = self._learn_with_model(step)
+        else:
+            metrics = super().learn(step)
+            self.teaching.note_words(self._played)
         self.teaching.advance(step, is_teacher_done=super().has_converged())
         return {**self.counters, **metrics}
 
@@ -158,7 +166,11 @@ class TaughtPlannerTrainer(WarmPlannerTrainer):
         if explorer := self.teaching.explorer:
             self._collecting = [explorer]
             metrics |= self._train_networks(whole, step)
-        return metrics | self.teaching.learn(step)
+        self.teaching.note_words(whole)
+        metrics |= self.teaching.learn(step)
+        if played := self.teaching.try_taught_model(step, metrics):
+            count_episodes(self.counters, played, step)
+        return metrics
 
     def _build_teacher(self) -> BaseActor:
         return super()._choose_player(self._build_search(self.games[0]))

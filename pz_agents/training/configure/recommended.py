@@ -126,7 +126,9 @@ def recommend(
 
     sources += _limit_turns(given, trainer, model, start, is_warm=is_warm, is_fixed=is_fixed)
     if model and trainer and suits_native(model):
-        sources.append(read_case("chat_prior", trainer, given))
+        is_local_pupil = route.pupil and not model.startswith("openai:")
+        is_scored = is_local_pupil and given["language"].get("kind", "own") == "own"
+        sources.append(read_case("scored_pupil" if is_scored else "chat_prior", trainer, given))
     if model and (is_warm or trainer in ("", *_GUIDED_MCTS)) and is_large(model):
         description = str(given.get("preset_gpus") or describe_gpus())
         sources.append(Source(MACHINE, {"preset_gpus": description}))

@@ -7,6 +7,7 @@ from typing import Any
 
 from pz_agents.methods import TEXT_PRIORZERO
 from pz_agents.models import KINDS
+from pz_agents.runtime._gpus import Machine, describe_gpus
 from pz_agents.training.configure.cases import (
     ADAPTER_RANK,
     TRIALS,
@@ -17,7 +18,7 @@ from pz_agents.training.configure.cases import (
 from pz_agents.training.configure.default_rate import (
     imitation_rate,
 )
-from pz_agents.training.configure.origins import Source
+from pz_agents.training.configure.origins import Source, merge_sources
 from pz_agents.training.configure.presets import (
     split_names,
 )
@@ -45,10 +46,15 @@ def plan_warm_start(given: Mapping[str, Any], trainer: str, model: str | None) -
 
 def _plan_teaching(given: Mapping[str, Any], model: str, steps_before: int) -> Iterator[Source]:
     """Yield the steps of a language model after the warm start, and how it learns."""
-    yield (case := read_case("late_model", TEXT_PRIORZERO, given))
     learner = given.get("language_learner", {})
     is_trained = learner is not None and model.partition(":")[0] not in KINDS
-    phases = {**case.values["teaching"], **given.get("teaching", {})}
+    is_smoke_run = bool(TRIALS.intersection(split_names(given["preset"])))
+    names = ["late_model"] if is_smoke_run else ["late_model", "fair_trial"]
+    if is_trained and is_large(model) and not is_smoke_run and _has_gpu(given):
+        names.append("taught_on_gpu")
+    cases = [read_case(name, TEXT_PRIORZERO, given) for name in names]
+    yield from cases
+    phases = {**merge_sources(cases).values["teaching"], **given.get("teaching", {})}
     if "steps" in given:
         steps = int(given["steps"])
         shares = {
@@ -59,7 +65,9 @@ def _plan_teaching(given: Mapping[str, Any], model: str, steps_before: int) -> I
     else:
         steps = steps_before + (phases["steps"] if is_trained else 1) + phases["guided_steps"]
         yield explain("the steps of all phases", {"steps": steps})
-    if phases.get("random_weights") or TRIALS.intersection(split_names(given["preset"])):
+        if is_trained and phases.get("fair_trial") and "steps" not in given.get("teaching", {}):
+            yield explain("`teaching.steps` is not given", {"teaching": {"stop_early": True}})
+    if phases.get("random_weights") or is_smoke_run:
         yield explain("the model is to learn in any case", {"teaching": {"trial": False}})
     if model.startswith("openai:"):
         served = read_case("served_prior", "priorzero", given)
@@ -75,3 +83,7 @@ def _plan_teaching(given: Mapping[str, Any], model: str, steps_before: int) -> I
         rate = imitation_rate(model, adapter=bool(rank)) or rate
         values = {"lora_rank": rank, "learning_rate": rate}
         yield explain("the model's size", {"language_learner": values})
+
+
+def _has_gpu(given: Mapping[str, Any]) -> bool:
+    return Machine.parse(str(given.get("preset_gpus") or describe_gpus())).gpus > 0

@@ -1,6 +1,7 @@
 """The warm start teaches a language model, which then guides the search."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -9,11 +10,14 @@ from lamps import taught
 from typer.testing import CliRunner
 
 from pz_agents import load_agent, play_held_out
+from pz_agents.acting.collector import Played
 from pz_agents.cli import app
 from pz_agents.models import load_model
 from pz_agents.planner.replay import Episode
 from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.priorzero.rows import make_conversation_rows
+from pz_agents.priorzero.text.fair_trial import FairTrial, put_repeats_last
+from pz_agents.priorzero.text.phases import read_player
 from pz_agents.priorzero.text.shortening import find_revealing, select_best, shorten
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
@@ -66,6 +70,48 @@ def test_best_episodes_need_a_reward():
     assert select_best([some, won]) == [won]
 
 
+@pytest.mark.parametrize(
+    ("teacher", "model", "are_new", "is_pretrained", "prefers_model"),
+    [
+        (range(64), range(62), False, True, True),
+        (range(64), range(61), False, True, False),
+        (range(40), range(30, 64), False, True, False),
+        (range(64), range(64), False, False, False),
+        (range(64), range(64), True, True, False),
+        (range(10), range(20), True, False, True),
+    ],
+)
+def test_fair_trial_breaks_ties(teacher, model, are_new, is_pretrained, prefers_model):
+    played = (
+        [Played(rewards=(float(n in won),), env_seed=n, success=n in won) for n in range(64)]
+        for won in (teacher, model)
+    )
+    assert FairTrial(*played, are_new, is_pretrained).prefers_model == prefers_model
+
+
+@pytest.mark.parametrize(
+    ("given", "steps", "stops_early"),
+    [
+        ({}, 16, True),
+        ({"preset_gpus": "1x80"}, 64, True),
+        ({"teaching": {"steps": 3}}, 3, False),
+        ({"teaching": {"fair_trial": False}}, 16, False),
+        ({"steps": 40}, 10, False),
+    ],
+)
+def test_preset_sets_the_teaching_budget(given, steps, stops_early):
+    usual = {"algorithm": "priorzero", "preset": "recommended", "env": LAMPS, "model": QWEN}
+    settings = build_settings(usual | {"preset_gpus": "cpu", "world_model": "text"} | given, "test")
+    assert (settings.teaching.steps, settings.teaching.stop_early) == (steps, stops_early)
+    assert settings.language.template == settings.language_learner.template
+
+
+def test_fair_trial_plays_repeats_last():
+    states = [SimpleNamespace(instruction="", observation=text) for text in "aabac"]
+    played = [Played((SimpleNamespace(moment=state),)) for state in states]
+    assert list(map(played.index, put_repeats_last(played))) == [0, 2, 4, 1, 3]
+
+
 def test_growing_prompts_share_a_row():
     turns = [([1], [2]), ([1, 2, 3], [4, 5]), ([3], [6])]
     rows = make_conversation_rows(tuple(map(np.array, turn)) for turn in turns)
@@ -102,6 +148,7 @@ def test_preset_teaches_a_hub_model(given, is_taught):
         ({"language": {"kind": "learned"}}, "takes no `warm_start`"),
         ({"envs": ["pz/NumberLine-v0"]}, "one game"),
         ({"warm_start": "none"}, "need both"),
+        ({"teaching": {"fair_trial": False, "stop_early": True}}, "needs teaching.fair_trial"),
         ({"colocate_all": True}, "engines is 0"),
     ],
 )
@@ -123,6 +170,30 @@ def test_eval_takes_the_modes(run, options):
         app, f"eval --agent {run} --env {LAMPS} -n 2 --set {options}".split()
     )
     assert result.exit_code == 0, result.output
+
+
+@pytest.mark.slow
+def test_taught_model_gets_the_tie(run):
+    assert read_player(run / "policy") == "llm"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("env", "is_fair", "player"),
+    [(LAMPS, True, "llm"), (LAMPS, False, "teacher"), ("lamps:NamedLamps", True, "teacher")],
+)
+def test_frozen_model_gets_ties_on_known_words(tmp_path, env, is_fair, player):
+    frozen = {"language": {"kind": "lamps:GoodPrior"}, "language_learner": None}
+    phases = {"steps": 10, "warm_start": {"steps": 8}, "teaching": {"fair_trial": is_fair}}
+    assert read_player(train(taught(env=env, **frozen, **phases), tmp_path)) == player
+
+
+@pytest.mark.slow
+def test_teaching_ends_once_the_model_has_caught_up(tmp_path):
+    phases = {"steps": 16, "tokens_per_step": 1000, "stop_early": True}
+    train(taught(steps=25, stop_early=True, warm_start={"steps": 8}, teaching=phases), tmp_path)
+    assert sum("teaching/tokens" in line for line in read_metrics(tmp_path / "metrics.jsonl")) < 16
+    assert count_wins(tmp_path, mode="llm") == 12
 
 
 @pytest.mark.slow
@@ -200,5 +271,5 @@ def test_api_model_is_a_frozen_prior(tmp_path):
         train(taught(language={"model": server.spec}, warm_start={"steps": 0}, steps=2), tmp_path)
         assert count_wins(tmp_path) == 12
     trial, guided = read_metrics(tmp_path / "metrics.jsonl")
-    assert (trial["episodes"], guided["episodes"]) == (32, 36)
+    assert (trial["episodes"], guided["episodes"]) == (128 + 12, 144)
     assert guided["api_requests"] > trial["api_requests"]
