@@ -41,9 +41,11 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    *itertools.product(("format-6", "format-7", "format-8", "format-9"), ["exploring"]),
+    *itertools.product(
+        ("format-6", "format-7", "format-8", "format-9", "format-10"), ["exploring"]
+    ),
     ("format-8", "recommended"),
-    *itertools.product(["format-9"], ["recommended", "warm-latent", "warm-text"]),
+    *itertools.product(["format-9", "format-10"], ["recommended", "warm-latent", "warm-text"]),
 ]
 LAST = Path("checkpoints/step_000002")
 
@@ -112,7 +114,7 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
     assert type(settings)(**states[-2]).resolved() == settings.resolved()
 
 
-@pytest.mark.parametrize("release", ["format-7", "format-8", "format-9"])
+@pytest.mark.parametrize("release", ["format-7", "format-8", "format-9", "format-10"])
 def test_a_stored_learning_agent_goes_on_with_what_it_saved(unpack, release):
     run = unpack(release, "learn")
     policy = train(longer(run), run, resume="must")
