@@ -1,6 +1,6 @@
 """Trains PriorZero from rewards alone in small games, and scores it beside its parts.
 
-    python benchmarks/studies/from_rewards.py [GAME ...] [--seeds 31 32 33]
+    python benchmarks/studies/from_rewards.py [GAME ...] [--seeds 41 42 43]
 
 Run it from the repository's root. Each run adds a line to ``from_rewards.jsonl``, and is not
 repeated while that is there. It then prints the percent won of all stored runs.
@@ -46,6 +46,9 @@ GAMES: dict[str, dict[str, Any]] = {
 }
 GAMES["FrozenLake-6"] = GAMES["FrozenLake"] | {"env_kwargs": {"size": 6}}
 GAMES["Garden-MCTS"] = GAMES["Garden"] | {"simulations": 16}
+GAMES["Taxi"] = {"env": "./benchmarks/games/first_win/taxi.py:Taxi", "max_turns": 50}
+for name in "Courier", "Mechanic", "Sandwich":
+    GAMES[name] = {"env": f"./benchmarks/games/first_win/{name.lower()}.py:{name}Env"}
 
 
 def score(run: Path, settings: Any, **arguments: Any) -> float:
@@ -81,8 +84,9 @@ def measure(name: str, seed: int, folder: Path) -> dict[str, Any]:
         "warm start": score(run, settings, mode="prior"),
         "untrained": score(untrained / "policy", settings, mode="prior"),
     }
-    episodes = read_metrics(run / "metrics.jsonl")[-1]["episodes"]
-    return {"game": name, "seed": seed, "episodes": episodes, "cpu_seconds": seconds, "won": won}
+    last = read_metrics(run / "metrics.jsonl")[-1]
+    costs = {"episodes": last["episodes"], "turns": last["env_steps"], "cpu_seconds": seconds}
+    return {"game": name, "seed": seed, **costs, "won": won}
 
 
 def read_runs(name: str) -> list[dict[str, Any]]:
@@ -93,14 +97,15 @@ def read_runs(name: str) -> list[dict[str, Any]]:
 
 def print_table() -> None:
     """Print a row for each game."""
-    print("| Game | PriorZero | By seed | No search | Warm start | Untrained | Episodes | CPU-s |")
-    print("|---|---:|---|---:|---:|---:|---:|---:|")
+    players = "PriorZero | By seed | No search | Warm start | Untrained"
+    print(f"| Game | {players} | Episodes | Turns | CPU-s |")
+    print("|---|---:|---|---:|---:|---:|---:|---:|---:|")
     for name in GAMES:
         if runs := read_runs(name):
             won = [[run["won"][player] for run in runs] for player in PLAYERS]
             cells = [name, *(f"{fmean(by_seed):.1f}" for by_seed in won)]
             cells.insert(2, ", ".join(f"{value:.0f}" for value in won[0]))
-            for cost in "episodes", "cpu_seconds":
+            for cost in "episodes", "turns", "cpu_seconds":
                 cells.append(f"{fmean(run[cost] for run in runs):,.0f}")
             print(f"| {' | '.join(cells)} |")
 
@@ -109,7 +114,7 @@ def main() -> None:
     """Measure the runs that are missing."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("games", nargs="*", default=list(GAMES))
-    parser.add_argument("--seeds", nargs="*", type=int, default=[31, 32, 33])
+    parser.add_argument("--seeds", nargs="*", type=int, default=[41, 42, 43])
     arguments = parser.parse_args()
     draws_plots.set(False)
     collect_rarely()  # as the command line does
