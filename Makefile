@@ -47,8 +47,8 @@ test-slow: SELECTED := slow and not published and not sweep
 test-published: SELECTED := slow and published and not sweep
 test-all: SELECTED :=
 test-part: SELECTED := not sweep
-# What `test` and `test-published` leave.
-test-remaining: SELECTED := not (core and not slow) and not (slow and published) and not sweep
+# What `test` and `test-slow` leave.
+test-remaining: SELECTED := not core and not slow and not sweep
 
 test: ruff
 	@$(PYTEST) --part core
