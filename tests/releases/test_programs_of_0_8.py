@@ -71,7 +71,8 @@ def test_warm_start_needs_a_list_in_every_turn(max_turns, is_warm):
 
 
 def test_text_run_goes_on_to_max_env_steps(tmp_path):
-    run = SEARCH | {"env": Riddle, "max_turns": 2, "episodes_per_step": 2, "verdict_episodes": 0}
+    run = SEARCH | {"env": "pz/NumberLine-v0", "max_turns": 2, "episodes_per_step": 2}
+    run["verdict_episodes"] = 0
     assert settings_of(run | {"max_env_steps": 1}).world_model == "latent"
     train(**run, steps=2, out=tmp_path)
     played = read_metrics(tmp_path / "metrics.jsonl")[-1]["env_steps"]
