@@ -68,7 +68,7 @@ published:
       DRRN from arXiv:2203.07540 (second-hand; full lists of commands, and 100 turns)
     scores: {ScienceWorld: 17}
 seeds: [31, 32, 33]
-controls: ["SmolLM2's teacher", "SmolLM2 taught, with list", SmolLM2 untaught,
+controls: ["SmolLM2's teacher", "SmolLM2's run", "SmolLM2 taught, with list", SmolLM2 untaught,
            "SmolLM2 untaught, with list", random weights taught, SmolLM2 by GRPO,
            no search, warm start alone, word-overlap rule, "WebShop's rule", "MCTS, 4", "MCTS, 16",
            "MCTS, 64", "MCTS, 256", one-step lookahead, "blind, 4", "blind, 16", "blind, 64",
@@ -151,14 +151,37 @@ rows:
         max_invalid_streak: 5
       - *alfworld
     seeds: [32, 33]
-    players: [&teacher {agent_kwargs: {mode: teacher}, label: "SmolLM2's teacher"}]
+    players:
+      - &teacher {agent_kwargs: {mode: teacher}, label: "SmolLM2's teacher"}
+      - &whole {agent_kwargs: {mode: both}, label: "SmolLM2's run"}
   - {<<: [&short {episodes: 50, seeds: [31]}, *smol, *shop], players: [*teacher]}
   - {<<: [*short, *smol, *alfworld], label: SmolLM2 untaught}
   - {<<: [*short, *smol, *alfworld], label: random weights taught}
   - {<<: [*short, *smol, *alfworld], label: SmolLM2 by GRPO, algorithms: [grpo]}
   - <<: [*smol, *alfworld]
     seeds: [31]
-    players: [*teacher, {agent_kwargs: {choose: true}, label: "SmolLM2 taught, with list"}]
+    players: [*teacher, *whole, {agent_kwargs: {choose: true}, label: "SmolLM2 taught, with list"}]
+  # The runs above, which have seen only templates, play the human goals.
+  - <<: [*methods, *alfworld]
+    algorithms: [priorzero]
+    tests: &human_test
+      - label: ALFWorld, human goals
+        environments: [pz/ALFWorld-v0]
+        env_kwargs: &human {split: valid_unseen, goals: human}
+        episodes: 134
+  - {<<: [*smol, *alfworld], seeds: [31], tests: *human_test}
+  - <<: [&human_goals {column_label: "ALFWorld, human goals", env_kwargs: *human}, *overlap, *alfworld]
+  - {<<: [*human_goals, *methods, *alfworld], algorithms: [random]}
+  - <<:
+      - *methods
+      - &experiments
+        <<: *science
+        column_label: ScienceWorld, experiments
+        env_kwargs: {admissible_mode: experiments, simplifications: easy}
+    algorithms: [priorzero, random]
+    skip_adjust: true
+    train: {language: none, steps: 60, episodes_per_step: 20, warm_start: {steps: 57}}
+  - <<: [*overlap, *experiments]
 adjust:
   - {row_label: SmolLM2 taught, agent_kwargs: {mode: zeroshot}}
   # The model is frozen, so the run's one step changes nothing that plays.
