@@ -29,11 +29,17 @@ class TableLayout(Settings):
     has more than nine."""
 
     column_notes: Mapping[str, str] = {}
-    """Notes that stand under their columns, by heading or glob. A stand-in has another heading than
-    its benchmark, and does not get that note."""
+    """Notes on columns, by heading or glob, listed under the table. A stand-in has another heading
+    than its benchmark, and does not get that note."""
 
     training: bool = False
-    """Show a training's episodes, sampled tokens and CPU time beside each score on the pages."""
+    """List each training's episodes, sampled tokens and CPU time among the page's details."""
+
+    omit_rows: tuple[str, ...] = ()
+    """Labels of rows to leave out. Unlike `rows`, this lets in a row that is added later."""
+
+    folded: bool = False
+    """The pages show only its title, until a reader opens it. The first table is always open."""
 
 
 class PublishedRow(Settings):

@@ -52,7 +52,7 @@ class Cell:
     """One cell: what is shown, what it sorts by, what a pointer over it explains.
 
     ``note`` is a few words below the text. ``link`` is where a click on it leads in a web page.
-    ``training`` is a further line on pages, with what the score's training took.
+    ``training`` is a further line in LaTeX, with what the score's training took.
     """
 
     text: str
@@ -68,16 +68,12 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """A column's head; ``link`` is the name of its definition, and ``note`` has its unit.
-
-    On a page, ``footer`` stands under the column.
-    """
+    """A column's head; ``link`` is the name of its definition, and ``note`` has its unit."""
 
     text: str
     title: str = ""
     link: str = ""
     note: str = ""
-    footer: str = ""
 
 
 @dataclass(frozen=True, slots=True)

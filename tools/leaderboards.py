@@ -6,8 +6,8 @@
 The question, the answer and the layout are those of today's built-in matrix. Where they were
 edited, they are written into the store too, so that `pz-bench report --check` holds. The repository
 keeps Markdown, CSV, JSON and the pictures that the Markdown shows; results.py then writes the pages
-that quote them. As a hook of MkDocs, this file adds the rest to the site, as
-leaderboards/SUITE.html and so on.
+that quote them. All but the main tables are studies, whose files go to leaderboards/studies/. As a
+hook of MkDocs, this file adds every table to the site, as leaderboards/SUITE.html and so on.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ from pz_envs.files import write_atomic
 
 LEADERBOARDS = Path(__file__).resolve().parents[1] / "leaderboards"
 
-_PAGE = ("question", "answer", "tables", "published", "controls", "claims", "by_success")
+RESULTS = runpy.run_path(str(Path(__file__).with_name("results.py")))
+
+_PAGE = ("title", "question", "answer", "tables", "published", "controls", "claims", "by_success")
 
 
 def suites() -> list[str]:
@@ -37,21 +39,27 @@ def suites() -> list[str]:
     return sorted(path.name.removesuffix(".tar.xz") for path in LEADERBOARDS.glob("*.tar.xz"))
 
 
+def with_layout(stored: store.Suite) -> store.Suite:
+    """Return a suite with the answer and the layout of today's matrix."""
+    matrix = load_matrix(stored.name)
+    names = tuple(sorted(matrix.display_names.items()))
+    return replace(stored, display_names=names, **{key: getattr(matrix, key) for key in _PAGE})
+
+
 def unpack(suite: str, runs: Path) -> None:
     """Write a committed store's files into ``runs``, with its matrix's answer and layout."""
     pack.unpack(LEADERBOARDS / f"{suite}.tar.xz", runs)
-    matrix, stored = load_matrix(suite), store.read_suite(runs, suite)
-    store.write_suite(runs, replace(stored, **{name: getattr(matrix, name) for name in _PAGE}))
+    store.write_suite(runs, with_layout(store.read_suite(runs, suite)))
 
 
 def update_store(suite: str) -> None:
     """Write the matrix's answer and layout into a committed store; its cells stay as they are."""
-    archive, matrix = LEADERBOARDS / f"{suite}.tar.xz", load_matrix(suite)
+    archive = LEADERBOARDS / f"{suite}.tar.xz"
     with tempfile.TemporaryDirectory() as folder:
         runs = Path(folder)
         pack.unpack(archive, runs)
         stored = store.read_suite(runs, suite)
-        if any(getattr(stored, name) != getattr(matrix, name) for name in _PAGE):
+        if stored != with_layout(stored):
             unpack(suite, runs)
             paths = sorted(filter(Path.is_file, runs.rglob("*")))
             files = ((path.relative_to(runs).as_posix(), path.read_bytes()) for path in paths)
@@ -81,8 +89,8 @@ def on_files(files: Any, config: Any) -> Any:
 
 def on_page_markdown(markdown: str, **_: Any) -> str:
     """Point a page's links to the site's leaderboards; the Markdown ones are outside docs/."""
-    link = r"\]\(\.\./((?:\.\./)*leaderboards/[\w-]+)\.(md|svg)"
-    return re.sub(link, lambda m: f"]({m[1]}.{'html' if m[2] == 'md' else m[2]}", markdown)
+    link = r"\]\(\.\./((?:\.\./)*leaderboards/)(?:studies/)?([\w-]+)\.(md|svg)"
+    return re.sub(link, lambda m: f"]({m[1]}{m[2]}.{'html' if m[3] == 'md' else m[3]}", markdown)
 
 
 if __name__ == "__main__":
@@ -95,12 +103,13 @@ if __name__ == "__main__":
             f"no store for {', '.join(unknown)}; pack it first: "
             "pz-bench pack leaderboards/SUITE.tar.xz --suite SUITE"
         )
-    for name, content in all_files(arguments.suites or suites()):
-        if arguments.all or report._is_kept(name):
-            path = (arguments.all or LEADERBOARDS) / name
-            write_atomic(path, content)
-            print(path)
-    if not arguments.all:
-        for suite in arguments.suites or suites():
+    for suite in arguments.suites or suites():
+        folder = arguments.all or RESULTS["find_folder"](suite)
+        for name, content in all_files([suite]):
+            if arguments.all or report._is_kept(name):
+                write_atomic(folder / name, content)
+                print(folder / name)
+        if not arguments.all:
             update_store(suite)
-        runpy.run_path(str(Path(__file__).with_name("results.py")), run_name="__main__")
+    if not arguments.all:
+        RESULTS["write_pages"]()

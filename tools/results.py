@@ -2,7 +2,7 @@
 
     python tools/results.py
 
-The READMEs get its summaries, the manual its questions, and leaderboards/README.md a list of links,
+The READMEs get its summaries, the manual its questions, and leaderboards/README.md the main table,
 each between the lines `<!-- results -->` and `<!-- end of results -->`. Every figure is read from
 a committed leaderboards/SUITE.json, which tests hold against its store.
 """
@@ -25,6 +25,8 @@ from packaging.version import Version
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
 from pz_bench.report.content.cells import ABSENT, score_cell, unit_name
+from pz_bench.report.content.headline import first_tables
+from pz_bench.report.render.markdown import escape, score_table
 from pz_bench.texttable import percent, split_interval
 from pz_envs.files import write_atomic
 
@@ -39,10 +41,20 @@ _BASELINES = {"random": "random play", "zeroshot": "the initial model"}
 Entry = Mapping[str, Any]
 
 
+def find_folder(suite: str) -> Path:
+    """Return the folder of a suite's page, plots, CSV and JSON."""
+    return ROOT / ("leaderboards" if suite in LIST["main"] else "leaderboards/studies")
+
+
+def link_page(suite: str) -> str:
+    """Return the path of a suite's page from the root."""
+    return (find_folder(suite) / f"{suite}.md").relative_to(ROOT).as_posix()
+
+
 @functools.cache
 def read_board(suite: str) -> Leaderboard:
     """Return a committed leaderboard; reading its JSON is much quicker than building it."""
-    values = json.loads((ROOT / "leaderboards" / f"{suite}.json").read_bytes())
+    values = json.loads((find_folder(suite) / f"{suite}.json").read_bytes())
     types = typing.get_type_hints(Leaderboard)
     names = types.keys() & values.keys()
     return Leaderboard(
@@ -50,14 +62,16 @@ def read_board(suite: str) -> Leaderboard:
     )
 
 
-def write_links() -> str:
-    """Return the list of all committed leaderboards, in the order of their questions."""
-    asked = [entry["suite"] for entry in LIST["questions"]]
-    stored = sorted(path.name.removesuffix(".tar.xz") for path in ROOT.glob("leaderboards/*.xz"))
-    return "\n".join(
-        f"- [`{suite}`](leaderboards/{suite}.md): {read_board(suite).title}"
-        for suite in dict.fromkeys(asked + stored)
-    )
+def write_main_table(suite: str) -> str:
+    """Return a leaderboard's first table with its note."""
+    section = first_tables(read_board(suite))[0]
+    return f"{score_table(section.table)}\n\n{escape(section.note)}"
+
+
+def write_links(suites: Sequence[str]) -> str:
+    """Return a list of these leaderboards, with their questions."""
+    boards = map(read_board, suites)
+    return "\n".join(f"- [{b.title}]({link_page(b.suite)}). {b.question}" for b in boards)
 
 
 def write_releases(board: Leaderboard) -> str:
@@ -70,7 +84,7 @@ def write_questions(entries: Sequence[Entry]) -> str:
     """Return the table of these questions and answers."""
     lines = ["| Question | Game | Score | Strongest control | Answer |", "|---|---|---:|---|---|"]
     for entry in entries:
-        question = f"[{entry['question']}](leaderboards/{entry['suite']}.md)"
+        question = f"[{entry['question']}]({link_page(entry['suite'])})"
         question += f"<br><sub>{write_releases(read_board(entry['suite']))}</sub>"
         figures = _write_figures(entry) if "row" in entry else (entry["game"], "", "")
         lines.append(f"| {' | '.join((question, *figures, entry['answer']))} |")
@@ -150,10 +164,14 @@ def pages() -> dict[Path, str]:
     questions: dict[str, list[Entry]] = {}
     for entry in LIST["questions"]:
         questions.setdefault(entry.get("page", "docs/results.md"), []).append(entry)
+    stored = sorted(path.name.removesuffix(".tar.xz") for path in ROOT.glob("leaderboards/*.xz"))
+    first, *main = (suite for suite in LIST["main"] if suite in stored)
+    studies = [suite for suite in stored if suite not in LIST["main"]]
     parts = {
         "README.md": [write_summary(summary, "en") for summary in LIST["summaries"]],
         "README.zh.md": [write_summary(summary, "zh") for summary in LIST["summaries"]],
-        "leaderboards/README.md": [write_links()],
+        "leaderboards/README.md": [write_main_table(first), write_links(main)],
+        "leaderboards/studies/README.md": [write_links(studies)],
         **{page: [write_questions(entries)] for page, entries in questions.items()},
     }
     return {ROOT / name: _fill(ROOT / name, part) for name, part in parts.items()}
@@ -170,7 +188,12 @@ def _fill(page: Path, parts: list[str]) -> str:
     return text
 
 
-if __name__ == "__main__":
+def write_pages() -> None:
+    """Write each page that shows results."""
     for path, content in pages().items():
         write_atomic(path, content)
         print(path)
+
+
+if __name__ == "__main__":
+    write_pages()

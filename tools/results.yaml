@@ -1,6 +1,9 @@
 # The one list of results. `python tools/results.py` writes it into the READMEs and the manual.
 # Write no measured figure here: all are read from leaderboards/SUITE.json.
 
+# The pages in leaderboards/, whose README shows the first. All others are studies.
+main: [grid, models, from-rewards, priorzero]
+
 # The READMEs' results, in their order there.
 #   text: by language. It may have {table}, and figures such as {ROW @ COLUMN}.
 #   columns: the suite's headings, with those to show. won: those that show the success rate.

@@ -28,7 +28,7 @@ tables:
       and one seed makes no update.
       In Math and Zork I, R3L can read no reflection and never retries.
       The hand rules are the study's: the initial model with a bonus for the instruction's words,
-      WebShop's own baseline, and a blind search of 20 tries.
+      pz's rule for WebShop, and a blind search of 20 tries.
   - title: PriorZero writes the shop's query
     columns: ["WebShop, own queries"]
     note: >-

@@ -48,7 +48,7 @@ def write_table(
     def show_tests(lines: Sequence[Line]) -> None:
         if show and lines:
             table = adding.make_table(lines if details else adding.select_lines(lines))
-            title = f"Paired tests of A: {row}   (percent)"
+            title = f"Paired tests of {row}   (percent)"
             open_console().print(fit_table(title, table, always=7))
 
     with hold_suite(runs, suite), pause_gc():

@@ -251,7 +251,8 @@ def select_lines(lines: Sequence[compare.Line]) -> list[compare.Line]:
 
 def make_table(lines: Sequence[compare.Line]) -> Table:
     """Return the comparisons as a table, in percent."""
-    headers = ("Column", "Row B", "A", "B", "A − B", "95 % interval", "p (Holm)", "Tasks", "Seeds")
+    scored = ("Column", "Against", "Yours", "Theirs", "Gap")
+    headers = (*scored, "95 % interval", "p (Holm)", "Tasks", "Seeds")
     rows = []
     for line in lines:
         difference, interval, _, p_holm, *_, tasks, seeds = scores.comparison_cells(line)
@@ -267,7 +268,7 @@ def write_tests(out: Path, suite: str, lines: Sequence[compare.Line]) -> Path:
     stem = re.sub(r"\W+", "-", name)[:_MAX_STEM]
     path = out / f"{suite}-paired-{stem}.md"
     note = (
-        f"A is {escape(name)}. Scores are in percent, and differences are paired by task. "
+        f"Your row is {escape(name)}. Scores are in percent, and differences are paired by task. "
         f"p is corrected by Holm's method over all {len(lines)} lines."
     )
     write_atomic(path, f"# Paired tests\n\n{note}\n\n{pipe_table(make_table(lines))}\n")

@@ -5,50 +5,72 @@
 # It needs jericho, ScienceWorld with Java, and: pz-envs data get zork_mit alfworld webshop
 name: grid
 title: Seven methods in six environments
-question: Which method learns what, from the same small model?
+question: Which method learns what, from a small language model?
 answer: >-
   In the five games with new tasks, PriorZero beats its untaught prior by {priorzero > prior alone @
-  PriorZero's parts} points on average. Its heads and its loop penalty earn most of that: the tree
+  PriorZero's parts} points on average. Its learned heads and its loop penalty earn most of that: MCTS
   adds {frozen prior - frozen prior, no tree @ PriorZero's parts}, and teaching {priorzero - frozen
   prior @ PriorZero's parts}. In Zork I exploration earns the points, and UniZero, PriorZero and
   Go-Explore tie at {unizero ~ priorzero ~ go-explore points @ Zork I (Zork1 r119)}.
+display_names:
+  zeroshot: initial model
+  frozen prior, no tree: prior + heads
+  Zork I (Zork1 r119): Zork I
+  ALFWorld: ALFWorld seen
+  ScienceWorld: ScienceWorld, 1 task of 30
+  Countdown: Countdown, 3 numbers
+  Math: Easy generated math
+  WebShop, own queries (WebShop-1000): WebShop-1000, own queries
 tables:
   - title: Seven methods in six environments
-    columns: [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
+    columns: &six [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
+    omit_rows: [go-explore, frozen prior, "frozen prior, no tree", prior alone, taught model alone,
+                "grpo, 320 episodes", grpo-shuffled]
     training: true
     column_notes:
       "Zork I*": >-
-        Fixed seed, 100 turns. RL trains for at most 2,400 turns. The searches get 2,500, with
-        directed exploration and rules of thumb, and stop at training's best score. Only
-        priorzero-ppo trains its prior.
+        Release 119, fixed seed, 100 turns. RL starts from mini, which has seen no adventure, and
+        trains for at most 2,400 turns. The searches get 2,500, with directed exploration and rules
+        of thumb, and stop at training's best score. Only priorzero-ppo trains its prior, mini-prior.
       ALFWorld: >-
-        The split valid_seen. Hand rule: the initial model with a bonus for the instruction's words,
-        and a penalty on repeats.
+        New games in the rooms of training (valid_seen). Hand rule: the initial model with a bonus
+        for the instruction's words, and a penalty on repeats.
       WebShop-1000: >-
-        1,000 products and generated goals. Hand rule: WebShop's own baseline.
-      ScienceWorld: One task type, find-non-living-thing.
+        1,000 products, generated goals, partial credit. Hand rule: pz's webshop-rule, which also
+        chooses the product's options.
+      ScienceWorld: The task find-non-living-thing.
       Countdown: >-
-        Three numbers up to 20. Replies have up to 256 tokens, and 112 in RL's training. Hand rule:
-        a blind search of 20 tries.
-      Math: >-
-        Generated problems of level 1. mini-math writes no readable reflection, so R3L never retries.
-        Its learning rate is 6e-4 in GRPO, and 2e-4 with 320 episodes.
+        Numbers up to 20. Replies have up to 256 tokens, and 112 in RL's training. Hand rule: a blind
+        search of 20 tries.
+      Math: Level 1. mini-math writes no readable reflection, so R3L never retries.
     note: >-
-      zeroshot is the initial model. The bundled models have about a million weights, and imitated an
-      expert or a weak teacher in their game. UniZero starts from random weights. In Zork I the prior
-      is mini-prior, and RL starts from mini, which has seen no adventure. The first four games give
-      every row the admissible commands; in the others, PriorZero chooses among nine replies.
-      priorzero-ppo also tries commands outside its episodes. Ranks ignore the budgets.
+      Each heading names its model. The bundled ones have about a million weights and, except in
+      Zork I, imitated a teacher in their game; the last three were built to leave room for RL.
+      UniZero has no language model, and needs listed commands, which the first four games give every
+      row. In the last two, PriorZero chooses among nine replies, and RL trains on 24 times the
+      episodes. priorzero-ppo also tries commands outside its episodes. Ranks ignore the budgets.
   - title: PriorZero's parts
     columns: [ALFWorld, WebShop, ScienceWorld, Countdown, Math]
     rows: [priorzero, frozen prior, "frozen prior, no tree", prior alone, taught model alone]
+    folded: true
+    training: true
     note: >-
-      "prior alone" plays the untaught model's likeliest command, or a vote of nine replies. In
-      WebShop, Countdown and Math, zeroshot decodes as GRPO does, so the two differ. "no tree" adds
-      the heads and the loop penalty: it is the run "frozen prior", played with one simulation.
-      "frozen prior" adds MCTS, and priorzero also teaches its model.
+      Each row adds one part. "prior alone" plays the untaught model's likeliest command, or a vote
+      of nine replies. "prior + heads" adds the learned heads and the loop penalty, "frozen prior"
+      adds MCTS to the same run, and priorzero also teaches its model. In WebShop, Countdown and Math,
+      the initial model decodes as GRPO does, so it differs from "prior alone".
+  - title: Further controls
+    columns: *six
+    rows: [grpo, "grpo, 320 episodes", grpo-shuffled, go-explore, prior alone,
+           "frozen prior, no tree"]
+    folded: true
+    training: true
+    note: >-
+      320 episodes are PriorZero's budget; in Math their learning rate is 2e-4 instead of 6e-4.
+      grpo-shuffled learns from shuffled rewards. go-explore has no network.
   - title: PriorZero writes the shop's query
     columns: ["WebShop, own queries"]
+    folded: true
     note: >-
       The model above, mini-shop, always sends the template that searches for the whole instruction.
       The smaller mini-query was pretrained to write the query.

@@ -4,7 +4,7 @@
 # new seed in every episode. Presets were tuned with seeds from 100. Ztuu's story must be added by
 # hand.
 name: priorzero
-title: PriorZero, UniZero and Go-Explore in Jericho games
+title: "Jericho: PriorZero, UniZero and Go-Explore"
 question: Does MCTS in a learned model learn a text adventure, and does a prior help?
 answer: >-
   With the preset adventure, PriorZero scores {priorzero adventure @ Zork1} points in Zork I after
@@ -15,29 +15,39 @@ answer: >-
 published:
   - system: UniZero
     source: >-
-      second-hand, with an unknown number of turns. LightZero's settings have Jericho's valid actions,
+      UniZero's scores are second-hand, with an unknown number of turns.
+      LightZero's settings have Jericho's valid actions,
       the fixed seed and 100 turns. With other turn limits, UniZero has 44 in Zork I (500 turns) and
       10 in Acorncourt (50 turns)
     scores: {Detective: 295, Omniquest: 10}
+display_names:
+  Zork1: Zork I
+  Temple (the prior knows it): Temple†
+  Balances (the prior knows it): Balances†
+  Murdac (the prior knows it): Murdac†
+  its policy head alone: priorzero exploring, no search
+  its prior alone: priorzero exploring, prior alone
 tables:
   - title: Seven games
     games: true
-    columns: [Zork1, Deephome, Ludicorp, "Temple*", "Balances*", Pentari, Detective]
-    rows: [priorzero adventure, go-explore adventure, "priorzero adventure, 1,000 steps",
-           "go-explore adventure, 1,000 steps", go-explore, random]
+    columns: &seven [Zork1, Deephome, Ludicorp, "Temple*", "Balances*", Pentari, Detective]
+    rows: [priorzero adventure, go-explore adventure, go-explore, random]
     note: >-
-      Rows train for 10,000 turns unless they name 1,000; a step in a label is a turn.
-      With the preset adventure, an episode may
-      grow to 400 turns, and evaluation stops at the best score of training. go-explore without it,
-      and random, have 100 turns and fast lists.
-      The preset was tuned on Zork I, Pentari and Inhumane, and builds on methods that were tuned on
-      Detective. Its lists were checked along the walkthroughs of all seven. The other games were
-      scored only after it was fixed. In Pentari and Detective, go-explore's means are lower with it.
-      The prior is mini-prior, frozen. It was taught on the walkthroughs of Temple and Balances.
-      Of the highest published scores, XTX's are means of its last training episodes, which grow from
-      50 turns. MC-DML searches with snapshots, for 100 turns. Wiki-Evolve has 110 turns in Temple,
-      and one best episode in Deephome. A* search has snapshots and no turn limit.
+      Zork I is release 88.
+      Rows train for 10,000 turns. With the preset adventure, an episode may grow to 400 turns, and
+      evaluation stops at the best score of training. The other rows have 100 turns and fast lists
+      of commands. The preset was tuned on Zork I, Pentari and Inhumane, and builds on methods that
+      were tuned on Detective. Its lists were checked along the walkthroughs of all seven games.
+      The prior is mini-prior, frozen; † marks a game whose walkthrough it was taught.
+      XTX's scores are means of its last training episodes, which grow from 50 turns. MC-DML searches
+      with snapshots, for 100 turns. Wiki-Evolve has 110 turns in Temple.
+  - title: The seven games after 1,000 steps
+    folded: true
+    columns: *seven
+    rows: ["priorzero adventure, 1,000 steps", "go-explore adventure, 1,000 steps", random]
+    note: A step in a label is a turn of training.
   - title: Two games that need hidden effects
+    folded: true
     columns: [Inhumane, "Murdac*"]
     rows: ["priorzero adventure, 3,000 steps", random]
     note: >-
@@ -45,6 +55,7 @@ tables:
       The preset was tuned on Inhumane, with
       other seeds. Its lists and its reading of rooms were corrected for both games.
   - title: Search and prior, after 10,000 steps
+    folded: true
     columns: [Zork1, Detective]
     rows: [priorzero exploring, its policy head alone, unizero exploring, no fitting or safe ending,
            its prior alone, go-explore, random]
@@ -57,6 +68,7 @@ tables:
       Fitting takes updates until the policy plays the best episode. A safe ending teaches it to
       survive after that.
   - title: Search and prior, after 2,500 steps
+    folded: true
     columns: [Zork1]
     rows: ["priorzero exploring, 2,500 steps", trained without search, no prior, trains its prior,
            the trained prior alone, its prior alone, "go-explore, 2,500 steps"]
@@ -64,6 +76,7 @@ tables:
       "trained without search" has one simulation, so the root's bonus has no effect either. "trains
       its prior" updates the language model in every training step, and searches with the new weights.
   - title: The papers' MCTS
+    folded: true
     columns: [Detective]
     rows: [unizero, priorzero, "unizero, no search", mini-prior alone, "unizero (quick), 2,000 steps",
            random]

@@ -26,8 +26,9 @@ tables:
     training: true
     note: >-
       zeroshot is mini, a language model of 1 M parameters that has imitated an expert in other
-      households. Both methods start from it. PriorZero has the preset recommended: it searches with
-      the model as its prior, and teaches it. With so few tasks, a gap of 20 points is within noise.
+      households. Both methods start from it. PriorZero has the preset recommended: it learns heads
+      on top of the model, and teaches it. Where it searched, its search steps are given.
+      With so few tasks, a gap of 20 points is within noise.
       The table grid has ALFWorld's own games, and more controls.
   - title: PriorZero in Zork I
     columns: ["Zork1*"]

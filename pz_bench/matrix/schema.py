@@ -191,6 +191,10 @@ class Matrix(Settings):
     tables: tuple[TableLayout, ...] = ()
     """The tables that open the page; none: one table of all rows and columns."""
 
+    display_names: Mapping[str, str] = {}
+    """What pages and plots show in place of a row's label or a column's heading. Commands, the CSV
+    and the other keys of the matrix keep the old name."""
+
     published: tuple[PublishedRow, ...] = ()
     """Published figures to show under the measured rows."""
 

@@ -65,6 +65,7 @@ def update_suite(
     new = replace(new, tables=matrix.tables, published=matrix.published, leaderboard=reference)
     by_success = match_environments(matrix.by_success, f"{matrix.name}: by_success")
     new = replace(new, by_success=tuple(map(locate, by_success)))
+    new = replace(new, display_names=tuple(sorted(matrix.display_names.items())))
     suite = store.merge_suite(old, new, part=bool(others or reference))
     # `--fresh` may give a cell another id, and a move of its files another slot.
     listed = old.cells if old else ()

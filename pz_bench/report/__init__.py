@@ -59,6 +59,7 @@ def build_suite(runs: Path, name: str, results: Sequence[store.CellResult]) -> L
         published=suite.published,
         reference=suite.leaderboard,
         absent=suite.absent,
+        display_names=dict(suite.display_names),
     )
 
 

@@ -64,7 +64,7 @@ from pz_bench.report.content.names import (
     without_engine_arguments,
 )
 from pz_bench.report.content.namesakes import tell_apart, with_folders
-from pz_bench.report.content.parts import add_layout
+from pz_bench.report.content.parts import add_display_names, add_layout
 from pz_bench.report.content.published import (
     column_figures,
     published_figures,
@@ -124,6 +124,7 @@ def build(
     published: Sequence[PublishedRow] = (),
     reference: Reference | None = None,
     absent: Sequence[str] = (),
+    display_names: Mapping[str, str] | None = None,
 ) -> Leaderboard:
     """Return the leaderboard of ``results``, whatever their order.
 
@@ -143,6 +144,7 @@ def build(
         published: figures of others, to stand under the rows.
         reference: the published leaderboard that ``published`` belongs to, and the rows join.
         absent: a sentence for each optional environment that was left out.
+        display_names: what pages show in place of a row's label or a column's heading.
 
     Raises:
         ConfigError: a cell's environment does not exist.
@@ -238,7 +240,8 @@ def build(
         board, published = add_standings(board, lines, results, reference, published), ()
     else:  # a published leaderboard is in percent
         board = games.show_points(board, published)
-    return add_answer(add_layout(board, lines, tables, published), lines, question, answer)
+    board = add_answer(add_layout(board, lines, tables, published), lines, question, answer)
+    return add_display_names(board, display_names or {}, is_whole=not (unselected or absent))
 
 
 def _scale_returns(cells: Sequence[CellResult]) -> tuple[list[CellResult], dict[str, ReturnRange]]:
@@ -472,6 +475,11 @@ def _row(
             (column.name, catalog.find(played_by.source.env).name)
             for column in columns
             if (played_by := line[column.name][0].spec).trained_on
+        ),
+        models=tuple(
+            (column.name, model)
+            for column in columns
+            if (model := model_name(line[column.name][0].spec._named_model))
         ),
     )
     row = replace(row, families=tuple(_family_means(row, environments)))

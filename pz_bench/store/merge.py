@@ -209,6 +209,7 @@ def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
     old = replace(old, question=old.question or new.question, answer=old.answer or new.answer)
     old = replace(old, tables=old.tables or new.tables, published=old.published or new.published)
     old = replace(old, by_success=old.by_success or new.by_success)
+    old = replace(old, display_names=old.display_names or new.display_names)
     absent = tuple(sentence for sentence in old.absent if sentence in new.absent)
     old = replace(old, leaderboard=old.leaderboard or new.leaderboard, absent=absent)
     return replace(old, title=title, cells=cells, claims=claims, controls=controls)

@@ -88,6 +88,7 @@ class Suite:
     leaderboard: Reference | None = None
     absent: tuple[str, ...] = ()
     by_success: tuple[str, ...] = ()
+    display_names: tuple[tuple[str, str], ...] = ()
 
 
 def suite_names(runs: Path) -> tuple[str, ...]:
@@ -147,6 +148,7 @@ def _parse_suite(path: Path, data: bytes) -> Suite:
         else None,
         tuple(map(str, values.get("absent", ()))),
         tuple(map(str, values.get("by_success", ()))),
+        tuple((str(name), str(shown)) for name, shown in values.get("display_names", ())),
     )
 
 
@@ -171,6 +173,8 @@ def write_suite(runs: Path, suite: Suite) -> None:
         values["absent"] = suite.absent
     if suite.by_success:
         values["by_success"] = suite.by_success
+    if suite.display_names:
+        values["display_names"] = suite.display_names
     if suite.leaderboard:
         values["leaderboard"] = suite.leaderboard.model_dump(mode="json")
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")

@@ -165,14 +165,16 @@ def test_a_warning_has_its_own_row_seed_and_numbers_and_stays_out_of_latex(cell)
         "s.json)."
         for name, steps in (("grpo", 8), ("raft", 3))
     ]
-    assert "- grpo and raft on Countdown, for example: 8 steps had" in report.to_markdown(board)
+    assert (
+        "grpo and raft on Countdown, for example: 8" in footnotes.warnings(board, by_seed=False)[0]
+    )
     assert not re.search("had no group|add 1 seed", report.to_latex(board))
 
 
 def test_markdown_leaves_out_advice(cell):
-    board = report.build([cell("grpo", 20, known={"warnings": ("no group. Take more.",)})], "s")
+    board = report.build([cell("first", 20, known={"warnings": ("no group. Take more.",)})], "s")
     assert "Take more" in footnotes.warnings(board)[0]
-    assert "- grpo on Countdown: no group.\n" in report.to_markdown(board)
+    assert "- first on Countdown: no group.\n" in report.to_markdown(board)
 
 
 def test_the_same_weights_and_no_update_are_called_so(cell):

@@ -28,21 +28,23 @@ from pz_envs._formats import NewerFormatError
 ROOT = Path(__file__).parents[2]
 LEADERBOARDS = ROOT / "leaderboards"
 TOOL = runpy.run_path(str(ROOT / "tools" / "leaderboards.py"))
-RESULTS = runpy.run_path(str(ROOT / "tools" / "results.py"))
+RESULTS = TOOL["RESULTS"]
+find_folder = RESULTS["find_folder"]
 SUITES = TOOL["suites"]()
 
 
 def test_the_repository_keeps_stores_tables_and_the_pictures_they_show():
-    kept = {f"{suite}.{kind}" for suite in SUITES for kind in ("tar.xz", "md", "csv", "json")}
+    kept = {LEADERBOARDS / f"{suite}.tar.xz" for suite in SUITES}
     for suite in SUITES:
-        kept.update(
-            re.findall(r"!\[.*?\]\((.*?)\)", (LEADERBOARDS / f"{suite}.md").read_text("utf-8"))
-        )
-    assert kept <= {path.name for path in LEADERBOARDS.iterdir()}
+        folder = find_folder(suite)
+        pictures = re.findall(r"!\[.*?\]\((.*?)\)", (folder / f"{suite}.md").read_text("utf-8"))
+        kept.update(folder / f"{suite}.{kind}" for kind in ("md", "csv", "json"))
+        kept.update(folder / name for name in (*pictures, "README.md"))
+    assert kept <= set(LEADERBOARDS.rglob("*"))
     if not (ROOT / ".git").exists() or shutil.which("git") is None:
         pytest.skip("only git knows which other files are committed")
     listed = subprocess.check_output(["git", "ls-files"], cwd=LEADERBOARDS, text=True)
-    assert set(listed.split()) <= {*kept, "README.md"}
+    assert {LEADERBOARDS / name for name in listed.split()} <= kept
 
 
 def test_the_pages_that_quote_results_have_those_of_the_committed_tables():
@@ -75,11 +77,11 @@ def test_a_question_gets_the_strongest_control_also_if_it_names_a_weaker_one():
 @pytest.mark.parametrize("suite", SUITES)
 def test_a_committed_store_gives_its_committed_files(suite, tmp_path):
     unpack(LEADERBOARDS / f"{suite}.tar.xz", tmp_path)
-    assert report.differences(tmp_path, [suite], LEADERBOARDS) == []
+    assert report.differences(tmp_path, [suite], find_folder(suite)) == []
 
 
 def test_no_published_file_is_above_5_megabytes():
-    assert [path.name for path in LEADERBOARDS.iterdir() if path.stat().st_size > 5e6] == []
+    assert [path.name for path in LEADERBOARDS.rglob("*") if path.stat().st_size > 5e6] == []
 
 
 def csv_values(text):
@@ -93,20 +95,23 @@ def csv_values(text):
 def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
     unpack(LEADERBOARDS / f"{suite}.tar.xz", tmp_path)
     assert store.verify(tmp_path) == []
-    stored, matrix = store.read_suite(tmp_path, suite), load_matrix(suite)
-    assert [key for key in TOOL["_PAGE"] if getattr(stored, key) != getattr(matrix, key)] == []
+    stored = store.read_suite(tmp_path, suite)
+    assert stored == TOOL["with_layout"](stored)
     board = report.load(tmp_path, suite)
-    written = {k: (LEADERBOARDS / f"{suite}.{k}").read_text("utf-8") for k in ("md", "csv", "json")}
+    written = {
+        k: (find_folder(suite) / f"{suite}.{k}").read_text("utf-8") for k in ("md", "csv", "json")
+    }
     assert number_differences(json.loads(written["json"]), json.loads(report.as_json(board))) == []
     assert csv_values(written["csv"]) == csv_values(report.as_csv(board))
     assert (board.answer_problem, bool(board.question)) == ("", True)
     assert json.loads(written["json"])["answer"] == board.answer
     if suite == "any-game":  # too many games for one figure
         assert trained_environments(board) == list(board.answer_columns)
+    page = re.sub("</?sub>", "", written["md"]).replace("&nbsp;", " ")
     for row in board.rows:
         for score in row.scores:
             if score.value is not None:
-                assert score_cell(row, board.column(score.environment)).text in written["md"]
+                assert score_cell(row, board.column(score.environment)).text in page
 
 
 @pytest.mark.parametrize("suite", SUITES)

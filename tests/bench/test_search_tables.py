@@ -70,7 +70,7 @@ def test_costs_stand_beside_the_score(make_cell):
     cell = replace(cell, episodes=episodes, training_cpu_seconds=95.2)
     table = TableLayout(title="T", columns=[LINE], training=True)
     page = report.to_markdown(report.build([cell], "s", tables=[table]))
-    assert "50 imagined" in page
+    assert "50 search steps" in page
     assert "95 CPU-s" in page
 
 

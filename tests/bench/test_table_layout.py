@@ -12,6 +12,7 @@ from pz_bench.commands.cell_grid import draw_grid
 from pz_bench.layout import TableLayout
 from pz_bench.matrix import load_matrix
 from pz_bench.matrix.selection import Selection
+from pz_bench.matrix.suites import update_suite
 from pz_bench.report.render.html import to_html
 from pz_bench.report.render.latex import to_latex
 from pz_bench.report.render.markdown import to_markdown
@@ -19,6 +20,10 @@ from pz_bench.report.render.markdown import to_markdown
 LINE = "pz/NumberLine-v0"
 HEADING = "ALFWorld (Generated households)"
 TABLE = TableLayout(title="T", columns=["ALFWorld"], column_notes={"ALFWorld": "Seen games"})
+
+
+def first_screen(board):
+    return to_markdown(board).partition("<details>")[0]
 
 
 def to_terminal(board):
@@ -73,7 +78,65 @@ def test_training_totals_are_means_over_seeds(make_cell):
     scores = [row.scores[0] for row in board.rows]
     assert {(s.training_episodes, s.training_tokens) for s in scores} == {(20, 12000), (14, None)}
     for render in (to_markdown, to_latex):
-        assert "20 ep, 12k tok" in render(board)
+        assert "20 episodes, 12k tokens" in render(board)
+    assert "12k" not in first_screen(board)
+
+
+def test_folded_table_and_omitted_row_leave_the_first_screen(make_cell):
+    cells = [make_cell(f"a.py:{name}", LINE, [1, 0]) for name in ("Main", "Side")]
+    tables = [
+        TableLayout(title="First", columns=[LINE], omit_rows=["Side"], folded=True),
+        TableLayout(title="Second", columns=[LINE], folded=True),
+    ]
+    board = report.build(cells, "s", tables=tables, answer="None.")
+    for text in (first_screen(board), to_terminal(board)):
+        assert "Main" in text
+        assert "Side" not in text
+    for render in (to_markdown, report.to_html_table):
+        assert "Side" in render(board).partition("<summary>Second")[2].partition("</details>")[0]
+
+
+def test_display_names_change_pages_but_not_the_csv(real):
+    names = {"b.py:B": "Ours", "ALFWorld": "Easy rooms"}
+    board = report.build([real], "s", tables=[TABLE], display_names=names)
+    assert "| Ours |" in first_screen(board)
+    assert "- Easy rooms: Seen games" in first_screen(board)
+    assert report.as_csv(board) == report.as_csv(report.build([real], "s"))
+
+
+def test_display_name_skips_a_stand_in_and_a_taken_name(generated, real):
+    names = {"a.py:A": "B", "ALFWorld": "Seen", "ALFWord": "Typo"}
+    board = report.build([generated, real], "s", display_names=names)
+    assert {*board.row_names.values(), *board.short_names.values()} == {"A", "B", "Seen", HEADING}
+    assert "Did you mean `ALFWorld`" in board.warnings[0].text
+
+
+def test_display_names_reach_the_store(tmp_path):
+    row = {"algorithms": ["random"], "environments": [LINE], "episodes": 1}
+    matrix = {"name": "s", "rows": [row], "display_names": {"random": "chance"}}
+    selection = Selection(load_matrix(matrix))
+    jobs = selection.plan_jobs(tmp_path, selection.cells, False, ())
+    update_suite(tmp_path, load_matrix(matrix), jobs, (), by_hand=False)
+    assert report.load(tmp_path, "s").row_names == {"random": "chance"}
+
+
+@pytest.mark.parametrize("second", ["mini", "mini-countdown"])
+def test_heading_names_the_model_of_a_labelled_row(make_cell, second):
+    models = {LINE: "mini", "pz/Countdown-v0": second}
+    cells = [make_cell("zeroshot", env, [1, 0], model=model) for env, model in models.items()]
+    board = report.build([replace(cell, row_label="ours") for cell in cells], "s")
+    assert f"Countdown<br><sub>% solved<br>{second}</sub>" in first_screen(board)
+
+
+def test_page_has_three_warnings_and_no_training_log(make_cell):
+    agent = replace(make_cell("a.py:A", LINE, [1, 0]), warnings=("one", "two", "three", "fourth"))
+    trained = replace(make_cell("grpo", LINE, [1, 0], model="tiny"), warnings=("slow step",))
+    board = report.build([agent, trained], "s")
+    notes, _, warnings = to_markdown(board).partition("Warnings (3)")
+    assert "fourth" in notes
+    assert "three" in warnings
+    assert "slow step" not in notes + warnings
+    assert "slow step" in report.as_json(board)
 
 
 def test_terminal_grid_has_a_line_for_each_label(tmp_path):

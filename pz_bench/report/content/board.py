@@ -32,6 +32,7 @@ MOST_COLUMNS = 9
 """Environments in a page's first table; so many fit a window of 1,280 pixels."""
 
 
+@added_from("display_name")
 @dataclass(frozen=True, slots=True)
 class Environment:
     """A column: one environment of the suite and what its number means.
@@ -44,7 +45,7 @@ class Environment:
     same luck in every episode, as in the published scores. ``returns`` is set where the column
     shows the mean return; its scores are then shares of this range. ``max_points`` is set where it
     shows a game's points. ``label`` is the matrix's name for the column. The heading, ``short``,
-    adds the name of a stand-in to it.
+    adds the name of a stand-in to it. Pages show ``display_name`` instead, if there is one.
     """
 
     name: str
@@ -65,6 +66,12 @@ class Environment:
     returns: ReturnRange | None = None
     max_points: float | None = None
     label: str = ""
+    display_name: str = ""
+
+    @property
+    def heading(self) -> str:
+        """What tables, sentences and plots call the column."""
+        return self.display_name or self.short
 
     @property
     def _aliases(self) -> tuple[str, str]:
@@ -99,6 +106,7 @@ class FamilyMean:
     high: float | None
 
 
+@added_from("models")
 @dataclass(frozen=True, slots=True)
 class Row:
     """One line of the table.
@@ -125,9 +133,10 @@ class Row:
             expert; ``MEAN`` stands for the mean over ``Leaderboard.shared``.
         no_update: the environments on which no seed's training changed a weight.
         walkthrough_lists: its lists of commands draw on the game's walkthrough.
-        short: the label without what all rows have in common; empty where it is no shorter.
+        short: its display name, or the label without what all rows have in common, or empty.
         ties: the labels of its rivals that have the same rank.
         trained_on: (environment, id of the environment that trained what played there).
+        models: (environment, the language model that it began with there).
     """
 
     label: str
@@ -160,6 +169,7 @@ class Row:
     short: str = ""
     ties: tuple[str, ...] = ()
     trained_on: tuple[tuple[str, str], ...] = ()
+    models: tuple[tuple[str, str], ...] = ()
 
     @property
     def name(self) -> str:
@@ -385,11 +395,13 @@ class PartRow:
     ahead_in: tuple[str, ...]
 
 
+@added_from("folded")
 @dataclass(frozen=True, slots=True)
 class Part:
     """One of the tables that the matrix asks for, with its rows ranked on its columns alone.
 
     ``column_notes`` are by the columns' names. ``training``: it shows what each training took.
+    ``folded``: a page shows only its title at first.
     """
 
     title: str
@@ -399,6 +411,7 @@ class Part:
     rows: tuple[PartRow, ...]
     column_notes: tuple[tuple[str, str], ...] = ()
     training: bool = False
+    folded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -462,7 +475,7 @@ class Standings:
     notes: tuple[str, ...]
 
 
-@added_from("simulation_curves")
+@added_from("simulation_curves", "display_names")
 @dataclass(frozen=True, slots=True)
 class Leaderboard:
     """Everything a report shows; made of plain values, but for ``origin``.
@@ -489,7 +502,8 @@ class Leaderboard:
     ``parts`` are the matrix's `tables`, and ``quoted`` its `published` figures, as printed.
     ``mixed_code`` has (environment, releases) where the rows were measured with different code.
     ``standings`` place the rows in a published leaderboard. ``absent`` says which of the matrix's
-    optional environments were left out, and how to get them.
+    optional environments were left out, and how to get them. ``display_names`` has (label or
+    heading, what the pages show instead).
     """
 
     suite: str
@@ -528,6 +542,7 @@ class Leaderboard:
     standings: Standings | None = None
     absent: tuple[str, ...] = ()
     simulation_curves: tuple[SimulationCurve, ...] = ()
+    display_names: tuple[tuple[str, str], ...] = ()
 
     def select(self, part: Part) -> Leaderboard:
         """Return the leaderboard of one part alone; its findings name no other row or column."""
@@ -597,7 +612,7 @@ class Leaderboard:
     @property
     def short_names(self) -> Mapping[str, str]:
         """What the tables call each environment, by its name."""
-        return {environment.name: environment.short for environment in self.columns}
+        return {environment.name: environment.heading for environment in self.columns}
 
     @property
     def column_keys(self) -> Mapping[str, str]:

@@ -23,6 +23,12 @@ class OtherDefaults(Remark):
     __slots__ = ()
 
 
+class TrainingLog(Remark):
+    """A warning that a trained cell has logged. It is about the run, and no caveat of a page."""
+
+    __slots__ = ()
+
+
 def made_no_update(cell: CellResult) -> bool:
     """Return whether a cell's training left every weight as it was."""
     is_same = bool(cell.weights) and cell.weights == cell.start_weights
@@ -34,19 +40,22 @@ def collect_warnings(
 ) -> Iterator[Remark]:
     """Yield each warning with its places and seeds; only equal words and numbers are joined."""
     places: dict[tuple[str, tuple[int, ...]], list[tuple[str, str]]] = {}
-    of_defaults: set[str] = set()
+    kinds: dict[str, type[Remark]] = {}
     for row, column in itertools.product(rows, environments):
         seeds: dict[str, dict[int, None]] = {}
         cells = sorted(lines[row.label].get(column.name, []), key=lambda cell: cell.spec.seed)
         for cell in cells:
             defaults = list(_list_other_defaults(cell, cells))
-            of_defaults.update(map(scores.portable, defaults))
+            kinds |= dict.fromkeys(map(scores.portable, defaults), OtherDefaults)
+            is_log = cell.spec.is_trained and not cell.agent_changed
+            for text in map(scores.portable, _warnings(cell)):
+                kinds[text] = kinds.get(text, TrainingLog) if is_log else Remark
             for text in map(scores.portable, (*_list_marks(cell), *defaults, *_warnings(cell))):
                 seeds.setdefault(text, {})[cell.spec.seed] = None
         for text, numbers in seeds.items():
             places.setdefault((text, tuple(numbers)), []).append((row.label, column.name))
     for (text, alike_seeds), alike in places.items():
-        yield (OtherDefaults if text in of_defaults else Remark)(text, tuple(alike), alike_seeds)
+        yield kinds.get(text, Remark)(text, tuple(alike), alike_seeds)
 
 
 def _list_marks(cell: CellResult) -> Iterator[str]:

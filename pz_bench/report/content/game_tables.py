@@ -77,7 +77,7 @@ def _differences(board: Leaderboard) -> Table:
                 ),
             )
         )
-    heads = ("Difference", "Mean, % of max", *(game.short for game in board.environments))
+    heads = ("Difference", "Mean, % of max", *(game.heading for game in board.environments))
     return Table(tuple(map(Header, heads)), tuple(lines))
 
 
@@ -135,7 +135,7 @@ def _methods_table(board: Leaderboard, methods: Sequence[PublishedMethod]) -> Ta
     heads = (
         Header("Method"),
         Header("Steps", "Environment steps of training"),
-        *(Header(game.short, "Game points") for game in _published_games(board)),
+        *(Header(game.heading, "Game points") for game in _published_games(board)),
         Header("Turns", "The turn limit of an episode"),
         Header("Handicaps"),
         Header("Read", "Whether the scores were read in the paper itself"),

@@ -18,7 +18,7 @@ from pz_bench.report.content.cells import (
     unit_name,
 )
 from pz_bench.report.content.ranking import is_of_models_only
-from pz_bench.report.content.short_names import name_heading
+from pz_bench.report.content.short_names import list_column_models, name_heading
 from pz_bench.report.prose.standings import describe_games, standing_table
 from pz_bench.scores import Score
 from pz_bench.scores.columns import dollars
@@ -28,9 +28,9 @@ from pz_bench.texttable import ABSENT, Bar, Cell, Header, Table, count, label, p
 HIGHEST = "highest published"
 
 _PUBLISHED = Cell("published", 2e6, "Published by others, under other conditions", "reference")
-_TRAINING_NOTE = (
-    "Under a score is the cost of one seed's training: episodes (ep), sampled tokens (tok) and "
-    "CPU-seconds. A prior samples no tokens when it scores commands."
+TRAINING_NOTE = (
+    "The cost of training is that of one seed. Tokens are sampled ones; a prior samples none when "
+    "it scores commands."
 )
 _MOST_TURNED_ROWS = 8
 _MOST_LINES = 20
@@ -46,6 +46,7 @@ class Section:
     table: Table
     note: str = ""
     code: tuple[int, ...] = ()
+    column_notes: tuple[str, ...] = ()
 
 
 def headline_columns(board: Leaderboard) -> Sequence[Environment]:
@@ -75,23 +76,65 @@ def headline_columns(board: Leaderboard) -> Sequence[Environment]:
 
 def first_tables(board: Leaderboard) -> list[Section]:
     """Return the tables that open a page: the matrix's `tables`, or one without a title."""
-    sections = [
-        Section(
-            f"table-{number}", part.title, first_table(board.select(part), part), part_note(part)
-        )
-        for number, part in enumerate(board.parts, start=1)
-    ]
-    sections = [*standing_sections(board), *sections]
+    sections = [*standing_sections(board), *_part_sections(board, folded=False)]
     return sections or [Section("table", "", first_table(board))]
 
 
-def part_note(part: Part) -> str:
-    """Return the note under one of the matrix's tables on a page."""
-    return f"{part.note} {_TRAINING_NOTE}".strip() if part.training else part.note
+def folded_tables(board: Leaderboard) -> list[Section]:
+    """Return the matrix's folded `tables`, and the details that the first tables leave out."""
+    sections = [*_part_sections(board, folded=True), _details_section(board)]
+    return [section for section in sections if section.table.rows]
+
+
+def _part_sections(board: Leaderboard, *, folded: bool) -> list[Section]:
+    """Return the matrix's folded tables, or its open ones; the first is always open."""
+    return [
+        Section(
+            f"table-{number}",
+            part.title,
+            first_table(board.select(part)),
+            part.note,
+            column_notes=tuple(list_column_notes(board, part)),
+        )
+        for number, part in enumerate(board.parts, start=1)
+        if folded == (part.folded and number > 1)
+    ]
+
+
+def _details_section(board: Leaderboard) -> Section:
+    """Return a line for each score that has a success rate, a search or a cost beside it."""
+    with_training = {
+        (row.label, name)
+        for part in board.parts
+        if part.training
+        for row in part.rows
+        for name in part.columns
+    }
+    lines = []
+    for column in () if board._has_standing else headline_columns(board):
+        for row, score in board.results(column):
+            details = ", ".join(_list_details(board, column, score))
+            training = _describe_training(score) * ((row.label, column.name) in with_training)
+            if score.episodes and (details or training):
+                lines.append((label(column.heading), *map(Cell, (row.name, details, training))))
+    heads = ("Environment", name_heading(board.rows), "Details", "Training")
+    filled = [index for index in range(len(heads)) if any(line[index].text for line in lines)]
+    table = Table(tuple(map(Header, heads)), tuple(lines)).select(filled)
+    notes = [*explain_search(board, board.columns), *[TRAINING_NOTE] * bool(with_training)]
+    return Section("details", "Costs and details", table, " ".join(notes))
+
+
+def explain_search(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]:
+    """Yield what the details of a search mean, where these columns have any."""
+    shown = [score for column in columns for _, score in board.results(column)]
+    if any(score.imagined_steps for score in shown):
+        yield "Search steps: the world model's predictions in an episode."
+    if any(score.searched is not None and not score.imagined_steps for score in shown):
+        yield "Searched: moves that the search chose."
 
 
 def list_column_notes(board: Leaderboard, part: Part) -> list[str]:
-    """Return each column's note behind its heading, for formats whose columns are too narrow."""
+    """Return each column's note behind its heading."""
     return [f"{board.short_names[name]}: {note}" for name, note in part.column_notes]
 
 
@@ -103,10 +146,10 @@ def standing_sections(board: Leaderboard) -> list[Section]:
     ]
 
 
-def first_table(board: Leaderboard, part: Part | None = None) -> Table:
+def first_table(board: Leaderboard, *, details: bool = False, training: bool = False) -> Table:
     """Return the table that opens a page; a wide one has a line for each environment."""
     columns = headline_columns(board)
-    table = headline(board, columns, part)
+    table = headline(board, columns, details=details, training=training)
     return turn(table) if len(columns) > MOST_COLUMNS else table
 
 
@@ -117,7 +160,11 @@ def _is_added(board: Leaderboard, row: Row) -> bool:
 
 
 def headline(
-    board: Leaderboard, columns: Sequence[Environment] | None = None, part: Part | None = None
+    board: Leaderboard,
+    columns: Sequence[Environment] | None = None,
+    *,
+    details: bool = True,
+    training: bool = False,
 ) -> Table:
     """Return each row's rank, name, macro mean and scores.
 
@@ -127,16 +174,16 @@ def headline(
     Args:
         board: what to show.
         columns: the environments to show; ``headline_columns`` by default.
-        part: the matrix's table, which may add columns' notes and the trainings' sizes.
+        details: a score has its success rate, its search and its dollars beside it.
+        training: a score has the cost of its training beside it.
     """
     columns = headline_columns(board) if columns is None else columns
     overall_head, overall = _overall(board)
-    footers = dict(part.column_notes if part else ())
     heads = [
         Header("Rank", "On the environments that rows share", "rank"),
         Header(name_heading(board.rows)),
         *overall_head,
-        *(replace(_head(board, column), footer=footers.get(column.name, "")) for column in columns),
+        *(_head(board, column) for column in columns),
     ]
 
     def is_shown(row: Row) -> bool:
@@ -145,8 +192,8 @@ def headline(
         return any(row.score(column.name) or column.name in row.unselected for column in columns)
 
     def make_cell(row: Row, column: Environment) -> Cell:
-        cell, score = headline_cell(board, row, column), row.score(column.name)
-        if part and part.training and score:
+        cell, score = headline_cell(board, row, column, details=details), row.score(column.name)
+        if training and score:
             return replace(cell, training=_describe_training(score))
         return cell
 
@@ -169,12 +216,14 @@ def headline(
 
 
 def _head(board: Leaderboard, column: Environment) -> Header:
-    """Return a column's heading with its unit, once it has a score."""
+    """Return a column's heading with its unit, once it has a score, and its own models."""
     notes = [unit_name(column)] * any(_has_value(row, column) for row in board.rows)
     # In a table of games the legend says so.
     notes += [TRAINED_ON] * (_is_trained_on(board, column) and not board.in_points)
     definition = link(column) if column.family in board.families else ""
-    return Header(column.short, column.name, definition, ", ".join(notes))
+    models = " or ".join(list_column_models(board.rows, column.name))
+    note = " · ".join(filter(None, (", ".join(notes), models)))
+    return Header(column.heading, column.name, definition, note)
 
 
 def _is_trained_on(board: Leaderboard, column: Environment) -> bool:
@@ -239,23 +288,17 @@ def episodes_page(board: Leaderboard) -> str:
     return f"{board.suite}-episodes.html"
 
 
-def headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
-    """Return a score with its success rate, and a link to its episodes."""
+def headline_cell(
+    board: Leaderboard, row: Row, column: Environment, *, details: bool = True
+) -> Cell:
+    """Return a score with the marks that change how it reads, and a link to its episodes."""
     is_said = board.in_points or (row.trained and _is_trained_on(board, column))
     cell, score = score_cell(row, column, marks_training=not is_said), row.score(column.name)
     if score is None or not score.episodes:
         return cell
     notes = [cell.note, _few_seeds(board, row, [score]), NO_UPDATE * (column.name in row.no_update)]
-    if score.success_rate is not None and shows_success(board, column):
-        notes.insert(0, f"{percent(score.success_rate)} % won")
-    if score.imagined_steps:
-        notes.append(f"{score.imagined_steps:,.0f} imagined")
-    elif score.searched is not None:
-        notes.append(f"{100 * score.searched:.0f} % searched")
-    if score.usd is not None:
-        notes.append(dollars(score.usd - (score.training_usd or 0.0)))
-    if score.training_usd is not None:
-        notes.append(f"training {dollars(score.training_usd)}")
+    if details:
+        notes = [*_list_details(board, column, score), *notes]
     if score.reward is not None and _only_returns_differ(board, column, score):
         notes.append(f"return {score.reward:z.4g}".replace("-", "−"))
     place = (
@@ -265,13 +308,28 @@ def headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
     return replace(cell, note=", ".join(filter(None, notes)), link=episodes)
 
 
+def _list_details(board: Leaderboard, column: Environment, score: Score) -> Iterator[str]:
+    if score.success_rate is not None and shows_success(board, column):
+        yield f"{percent(score.success_rate)} % won"
+    if score.imagined_steps:
+        yield f"{score.imagined_steps:,.0f} search steps"
+    elif score.searched is not None:
+        yield f"{100 * score.searched:.0f} % searched"
+    if score.usd is not None:
+        yield dollars(score.usd - (score.training_usd or 0.0))
+    if score.training_usd is not None:
+        yield f"training {dollars(score.training_usd)}"
+
+
 def _describe_training(score: Score) -> str:
-    """Return ``320 ep, 240k tok, 95 CPU-s``, without what is zero or unknown."""
+    """Return ``320 episodes, 240k tokens, 95 CPU-s``, without what is zero or unknown."""
     sizes = []
-    if score.training_episodes:
-        sizes.append(f"{score.training_episodes:,.0f} ep")
+    if episodes := round(score.training_episodes or 0):
+        sizes.append(f"{episodes:,} episode{'s' * (episodes != 1)}")
     if tokens := score.training_tokens:
-        sizes.append(f"{tokens / 1000:,.0f}k tok" if tokens >= 10_000 else f"{tokens:,.0f} tok")
+        sizes.append(
+            f"{tokens / 1000:,.0f}k tokens" if tokens >= 10_000 else f"{tokens:,.0f} tokens"
+        )
     if seconds := score.training_cpu_seconds:
         sizes.append(f"{max(seconds, 1):,.0f} CPU-s")
     return ", ".join(sizes)
@@ -288,7 +346,7 @@ def turn(table: Table) -> Table:
     heads = (Header("Environment"), *(Header(row[1].text, row[1].title) for row in table.rows))
     lines = (
         (
-            replace(label(head.text), note=". ".join(filter(None, (head.note, head.footer)))),
+            replace(label(head.text), note=head.note),
             *(row[column] for row in table.rows),
         )
         for column, head in enumerate(table.headers)

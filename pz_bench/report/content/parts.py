@@ -1,4 +1,4 @@
-"""The matrix's layout of a page: its tables with their own ranks, and its published figures."""
+"""The matrix's layout of a page: its ranked tables, published figures and display names."""
 
 from __future__ import annotations
 
@@ -47,6 +47,42 @@ def add_layout(
     )
 
 
+def add_display_names(
+    board: Leaderboard, names: Mapping[str, str], *, is_whole: bool
+) -> Leaderboard:
+    """Return the leaderboard with these names for rows and columns, unless a name is taken.
+
+    A column is found by its exact heading, so that a stand-in never gets its benchmark's name.
+    If the matrix has run whole, a key that names nothing gets a warning.
+    """
+    taken = {*board.row_names.values(), *board.short_names.values()}
+    free = {}
+    for name, shown in sorted(names.items()):
+        if shown not in taken:
+            free[name] = shown
+            taken.add(shown)
+
+    def rename(column: Environment) -> Environment:
+        return replace(column, display_name=free.get(column.short, ""))
+
+    known = [*board.row_names, *board.short_names.values()]
+    unknown = (
+        Remark(
+            f"`display_names` has `{name}`, which the table lacks.{did_you_mean(name, known)}", ()
+        )
+        for name in names
+        if name not in known and not _find_columns(board.columns, name)
+    )
+    return replace(
+        board,
+        rows=tuple(replace(row, short=free.get(row.label, row.short)) for row in board.rows),
+        environments=tuple(map(rename, board.environments)),
+        unselected=tuple(map(rename, board.unselected)),
+        display_names=tuple((name, shown) for name, shown in free.items() if name in known),
+        warnings=(*(unknown if is_whole else ()), *board.warnings),
+    )
+
+
 def _quote(column: Environment, row: PublishedRow, value: float) -> Published:
     """Return a figure in the column's unit as a published one."""
     share = None if column.returns else rounded(value / (column.max_points or 100.0))
@@ -81,10 +117,11 @@ def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout
     names = [column.name for column in columns]
     cells = cells_by_row(lines)
     wanted = {label for name in table.rows for label in find_rows(cells, name)}
+    omitted = {label for name in table.omit_rows for label in find_rows(cells, name)}
     rows = [
         replace(row, scores=scores, rank=None, ties=(), wins=0, rivals=0, too_few="")
         for row in board.rows
-        if row.label in wanted or not table.rows
+        if (row.label in wanted or not table.rows) and row.label not in omitted
         if (scores := tuple(score for score in row.scores if score.environment in names))
         if any(score.value is not None for score in scores)
     ]
@@ -102,6 +139,7 @@ def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout
         tuple(PartRow(*(getattr(row, name) for name in PartRow.__match_args__)) for row in ranked),
         tuple((column.name, note) for column in columns if (note := _find_note(column, table))),
         table.training,
+        table.folded,
     )
 
 

@@ -30,7 +30,27 @@ def shorten_rows(rows: Sequence[Row]) -> list[Row]:
 def name_heading(rows: Sequence[Row]) -> str:
     """Return the head of the column of short names; it has the model that these leave out."""
     model = _common_model(rows)
-    return f"Algorithm · {model}" if model else "Algorithm · model"
+    if model:
+        return f"Algorithm · {model}"
+    return "Algorithm · model" if any(" · " in row.name for row in rows) else "Algorithm"
+
+
+def list_column_models(rows: Sequence[Row], column: str) -> list[str]:
+    """Return the models that a column's heading names, since the rows' names do not.
+
+    These are the models of rows that change theirs by column, and one that most rows share.
+    """
+    players = [row for row in rows if row.competes and row.score(column)]
+    uses = Counter(dict(row.models).get(column) for row in players)
+    models = set()
+    for row in rows:
+        by_column = dict(row.models)
+        if model := by_column.get(column):
+            is_named = any(model in other.label for other in rows)
+            is_shared = 2 * uses[model] > len(players)
+            if len(set(by_column.values())) > 1 or (is_shared and not is_named):
+                models.add(model)
+    return sorted(models)
 
 
 def _common_model(rows: Sequence[Row]) -> str:

@@ -115,7 +115,7 @@ def retries(board: Leaderboard) -> Table:
             if score.value is not None:
                 lines.append(
                     (
-                        label(environment.short),
+                        label(environment.heading),
                         row_label(row),
                         share(score.success_rate or 0.0),
                         *((turns, _MISSING) if steps else (_MISSING, turns)),
@@ -215,7 +215,7 @@ def settings(board: Leaderboard) -> Table:
         results = [score for _, score in board.results(environment)]
         lines.append(
             (
-                label(environment.short),
+                label(environment.heading),
                 Cell(environment.name, environment.name),
                 Cell(", ".join(map(str, environment.seeds))),
                 Cell(number_range([score.planned for score in results]), kind="value"),
@@ -264,7 +264,7 @@ def samples(board: Leaderboard) -> Table:
         mean = f"{percent(score.value or 0.0)} (k = {score.pass_at[-1][0]})"
         lines.append(
             (
-                label(environment.short),
+                label(environment.heading),
                 row_label(row),
                 number(mean, score.value),
                 *(share(shares.get(k)) for k in counts),
@@ -373,7 +373,7 @@ def _other_scores(board: Leaderboard) -> Table:
         shown |= {(row.label, column.name) for row in alone.rows for column in columns}
     lines = (
         (
-            label(f"{column.short} ({unit_name(column)})"),
+            label(f"{column.heading} ({unit_name(column)})"),
             Cell(row.name),
             headline_cell(board, row, column),
         )

@@ -219,7 +219,7 @@ def _title(board: Leaderboard, group: Group) -> str:
     if isinstance(group, str):
         titles = {column.family: column.family_title for column in board.environments}
         return f"{titles[group]}: mean, %"
-    return f"{canvas.name(group.short)}: {unit_name(group)}"
+    return f"{canvas.name(group.heading)}: {unit_name(group)}"
 
 
 def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
@@ -260,7 +260,7 @@ def _cost_figure(board: Leaderboard, environments: Sequence[Environment]) -> Fig
         _draw_cost(axes, board, bars)
         unit = "% of its range" if environment.returns or environment.max_points else "%"
         axes.set_ylabel(f"{metric_name(environment).lower()}, {unit}")
-        finish(axes, canvas.name(environment.short), grid="y")
+        finish(axes, canvas.name(environment.heading), grid="y")
     return figure
 
 

@@ -45,7 +45,7 @@ def simulation_panels(board: Leaderboard) -> list[canvas.Panel]:
     panels = []
     for column in list_searched_columns(board):
         names = ", ".join(line.name for line in _list_lines(board, column))
-        alt = f"{column.short}: {unit_name(column)} by simulations: {names}"
+        alt = f"{column.heading}: {unit_name(column)} by simulations: {names}"
         salt = f"{board.suite} {column.name} simulations"
         panels.append(canvas.panel(salt, alt, plot_simulations(board, [column])))
     return panels
@@ -90,5 +90,5 @@ def _draw_panel(axes: Any, column: Environment, lines: Sequence[_Line]) -> None:
     axes.set_xlabel("simulations per move")
     axes.set_ylim(-4, 104)
     canvas.set_score_ticks(axes.yaxis, column)
-    canvas.finish(axes, f"{canvas.name(column.short)}: {unit_name(column)}", grid="both")
+    canvas.finish(axes, f"{canvas.name(column.heading)}: {unit_name(column)}", grid="both")
     canvas.legend(axes, handles, [line.name for line in lines])

@@ -8,14 +8,16 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import NamedTuple
 
 from pz_bench import scores
 from pz_bench.cell.changes import find_change
 from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Remark, Row
-from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS, OtherDefaults
+from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS, OtherDefaults, TrainingLog
 from pz_bench.report.content.cells import CHANGED, NO_RESULT, TRAINED_ON, return_text
 from pz_bench.report.content.game_tables import points_notes
-from pz_bench.report.content.headline import HIGHEST, is_pairwise, shows_success
+from pz_bench.report.content.headline import HIGHEST, explain_search, is_pairwise, shows_success
 from pz_bench.report.content.names import EARLIER_MARK
 from pz_bench.report.prose.findings import list_doubted, opening, seeds_note
 from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places, shorten_lists
@@ -32,6 +34,7 @@ MANY_CUT = 0.05
 
 _HARDLY_SEARCHED = 0.03
 _MOST_ALIKE = 5
+_MOST_WARNINGS = 3
 
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 _REFERENCES = {"random": "random acts at random", "expert": "expert plays the known solution"}
@@ -62,6 +65,8 @@ def notes(
         )
     sentences.append(" ".join(_signs(board, columns)))
     sentences += points_notes(board)
+    if names := [f'"{shown}" is "{name}"' for name, shown in board.display_names]:
+        sentences.append(f"In commands and data files, {'; '.join(names)}.")
     if is_pairwise(board):
         sentences.append(
             "Rows played different environments. Each pair is compared on those it shares."
@@ -75,7 +80,7 @@ def notes(
     ]
     sentences += _training_data(board)
     sentences += _return_ranges(columns)
-    sentences += [f"{column.short}: {column.stand_in}" for column in columns if column.stand_in]
+    sentences += [f"{column.heading}: {column.stand_in}" for column in columns if column.stand_in]
     sentences += _hidden_arguments(columns)
     sentences += (" ".join(_sample_sizes(board)), how_played(board), _stopped_expert(board))
     return list(filter(None, sentences))
@@ -84,11 +89,11 @@ def notes(
 def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: bool = False) -> str:
     """Return the line under a first table: what its marks mean.
 
-    ``for_paper`` leaves out the advice on seeds.
+    ``for_paper`` leaves out the advice on seeds, and explains the details beside the scores.
     """
     if board.standings and board.standings.tables and not for_paper:
         return describe_measure(board.standings)
-    sentences = ["Intervals are 95 %.", *marks(board, columns)]
+    sentences = ["Intervals are 95 %.", *marks(board, columns, details=for_paper)]
     names = {column.name for column in columns}
     if sources := dict.fromkeys(
         f.source.rstrip(".") for f in board.quoted if f.environment in names
@@ -109,8 +114,8 @@ def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:
     return [row for part in board.parts for row in part.rows] or board.rows
 
 
-def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
-    """Return what a reader must know of these columns, in a few words each."""
+def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool = True) -> list[str]:
+    """Return what a reader must know of these columns, and of the ``details`` beside scores."""
     shown = [score for column in columns for _, score in board.results(column)]
     is_trained_on = any(score.on_training_data for score in shown)
     trained_on = f"{TRAINED_ON.capitalize()}: scored on tasks that were trained on."
@@ -138,11 +143,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
             "Return: the game's score has no maximum, is negative or clipped, or never changes.",
             any(column.returns for column in columns),
         ),
-        (
-            "Imagined: the world model's steps in an episode.",
-            any(score.imagined_steps for score in shown),
-        ),
-        ("Searched: moves that the search chose.", bool(searched)),
+        *((text, details) for text in explain_search(board, columns)),
         (
             f"The planner does not search in {len(idle)} of {len(searched)} columns; its log says "
             "why, unless it only needs more training.",
@@ -164,8 +165,8 @@ def _return_ranges(columns: Sequence[Environment]) -> Iterator[str]:
         if returns := column.returns:
             lowest, highest = (return_text(end, returns) for end in returns)
             yield (
-                f"{column.short}: in means and comparisons, 0 % is the lowest return of an episode "
-                f"({lowest}) and 100 % the highest ({highest})."
+                f"{column.heading}: in means and comparisons, 0 % is the lowest return of an "
+                f"episode ({lowest}) and 100 % the highest ({highest})."
             )
 
 
@@ -209,7 +210,7 @@ def _training_data(board: Leaderboard) -> Iterator[str]:
         if counted:
             trained = number_range([score.trained_tasks or 0 for score in counted])
             evaluated = number_range([score.evaluated_tasks or score.tasks for score in counted])
-            counts.append(f"{column.short}: {trained} of {evaluated} tasks were trained on.")
+            counts.append(f"{column.heading}: {trained} of {evaluated} tasks were trained on.")
     yield " ".join(counts)
 
 
@@ -218,11 +219,11 @@ def _hidden_arguments(columns: Sequence[Environment]) -> Iterator[str]:
     places: dict[str, list[str]] = {}
     for column in columns:
         is_generated = column.family == "math" and not column.data and not column.stand_in
-        is_shown = all(part in column.short for part in column.arguments.split(", "))
+        is_shown = all(part in column.heading for part in column.arguments.split(", "))
         arguments = "" if is_shown else shorten_lists(column.arguments)
         facts = filter(None, ("questions that pz generates" if is_generated else "", arguments))
         if text := ", ".join(facts):
-            places.setdefault(text, []).append(column.short)
+            places.setdefault(text, []).append(column.heading)
     if places:
         yield " ".join(
             f"{listed(names, 'environments')}: {text}." for text, names in places.items()
@@ -247,7 +248,7 @@ def _sample_sizes(board: Leaderboard) -> Iterator[str]:
     if seeds := [len(score.seeds) for row in board.rows for score in row.scores if score.seeds]:
         yield f"Seeds: {number_range(seeds)}."
     uneven = [
-        column.short
+        column.heading
         for column in board.environments
         if len({score.max_turns for _, score in board.results(column) if score.episodes}) > 1
     ]
@@ -260,8 +261,28 @@ def _by_environment(board: Leaderboard, count: Callable[[Score], int]) -> str:
     names: dict[str, list[str]] = {}
     for column in board.environments:
         if counts := [count(score) for _, score in board.results(column) if count(score)]:
-            names.setdefault(number_range(counts), []).append(column.short)
+            names.setdefault(number_range(counts), []).append(column.heading)
     return "; ".join(f"{text} ({listed(group, 'environments')})" for text, group in names.items())
+
+
+class PageWarnings(NamedTuple):
+    """The warnings that a page shows, the lesser ones for its notes, and what trainings logged."""
+
+    shown: list[str]
+    lesser: list[str]
+    logs: list[str]
+
+
+def split_warnings(board: Leaderboard, *, by_seed: bool = True) -> PageWarnings:
+    """Return ``warnings`` for a page, which shows at most three."""
+    logs = tuple(remark for remark in board.warnings if isinstance(remark, TrainingLog))
+    others = tuple(remark for remark in board.warnings if not isinstance(remark, TrainingLog))
+    sentences = warnings(replace(board, warnings=others), by_seed=by_seed)
+    return PageWarnings(
+        shown=sentences[:_MOST_WARNINGS],
+        lesser=sentences[_MOST_WARNINGS:],
+        logs=list(_remarks(replace(board, warnings=logs))),
+    )
 
 
 def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
@@ -270,7 +291,7 @@ def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
     Without ``by_seed``, each kind of warning stands once, without its seeds and its advice.
     """
     remarks = _remarks(board) if by_seed else _join_remarks(board)
-    sentences = [*list_doubted(board), *_mixed_code(board, advises=by_seed), *remarks]
+    sentences = [*list_doubted(board), *remarks]
     if board.answer_problem:
         sentences.insert(0, f"The matrix's answer is not shown. {board.answer_problem}")
     groups: dict[tuple[str, ...], list[str]] = {}
@@ -289,7 +310,7 @@ def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
     ]
     if unrewarded:
         sentences.append(f"No training episode scored: {name_places(board, unrewarded)}.")
-    return [*sentences, *_cut_short(board)]
+    return [*sentences, *_cut_short(board), *_mixed_code(board, advises=by_seed)]
 
 
 def _mixed_code(board: Leaderboard, *, advises: bool) -> Iterator[str]:
@@ -297,10 +318,12 @@ def _mixed_code(board: Leaderboard, *, advises: bool) -> Iterator[str]:
         return
     names = listed([board.short_names[name] for name, _ in board.mixed_code], "environments")
     releases = sorted({release for _, own in board.mixed_code for release in own}, key=version_key)
-    versions = f" (release{'s' * (len(releases) > 1)} {', '.join(releases)})" if releases else ""
+    versions = f"different commits of pz {''.join(releases)}".strip()
+    if len(releases) > 1:
+        versions = f"pz's releases {', '.join(releases)}"
     advice = " To measure a row again, add --fresh ALGORITHM to pz-bench run." if advises else ""
     yield (
-        f"The rows of {names} were measured with different code of pz{versions}. A difference "
+        f"The rows of {names} were measured with {versions}. A difference "
         f"between two such rows may come from the code.{advice}"
     )
 

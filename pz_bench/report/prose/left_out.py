@@ -19,6 +19,15 @@ class Lack(NamedTuple):
     command: str = ""
 
 
+def are_lacks_folded(board: Leaderboard) -> bool:
+    """Return whether all that a page lacks are cells that its written answer does without."""
+    is_partial = any(
+        row.unselected or any(score.status == "unranked" for score in row.scores)
+        for row in board.rows
+    )
+    return bool(board.answer) and not (board.absent or is_partial)
+
+
 def list_lacks(board: Leaderboard, statuses: Sequence[str] = ("not_run", "unranked")) -> list[Lack]:
     """Return the environments that were left out, and the scores with one of ``statuses``."""
     reasons: dict[tuple[str, str, str], list[Place]] = {}

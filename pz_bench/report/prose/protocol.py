@@ -128,9 +128,9 @@ def _column(board: Leaderboard, column: Environment) -> str:
     results = [score for _, score in board.results(column) if score.episodes]
     if not results:
         return ""
-    facts = [column.id if column.id != column.short else "", shorten_lists(column.arguments)]
+    facts = [column.id if column.id != column.heading else "", shorten_lists(column.arguments)]
     facts.append(f"{number_range([score.planned for score in results])} episodes a seed")
-    return f"{column.short} ({', '.join(filter(None, facts))})"
+    return f"{column.heading} ({', '.join(filter(None, facts))})"
 
 
 def _training(board: Leaderboard) -> Iterator[str]:

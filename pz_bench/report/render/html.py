@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from pz_bench.report.content import headline, tables
 from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.prose import definitions, findings, footnotes, protocol, standings
-from pz_bench.report.prose.left_out import list_lacks
+from pz_bench.report.prose.left_out import are_lacks_folded, list_lacks
 from pz_bench.texttable import split_interval
 from pz_envs._terminal import printable
 
@@ -52,14 +52,22 @@ def to_html_table(board: Leaderboard) -> str:
 def _opening(board: Leaderboard) -> dict[str, Any]:
     """Return what the page and its fragment both show."""
     columns = headline.headline_columns(board)
+    warnings = footnotes.split_warnings(board)
     return {
         "board": board,
         "opening": " ".join(findings.opening(board)),
         "first_tables": headline.first_tables(board),
+        "folded_tables": headline.folded_tables(board),
         "legend": footnotes.legend(board, columns),
         "lacks": list_lacks(board),
-        "notes": [*findings.further_findings(board), *footnotes.notes(board, columns)],
-        "warnings": footnotes.warnings(board),
+        "are_lacks_folded": are_lacks_folded(board),
+        "notes": [
+            *warnings.lesser,
+            *findings.further_findings(board),
+            *footnotes.notes(board, columns),
+        ],
+        "warnings": warnings.shown,
+        "logs": warnings.logs,
     }
 
 

@@ -11,14 +11,13 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
 
 from pz_bench.report.content.board import MOST_COLUMNS, Leaderboard
 from pz_bench.report.content.headline import (
+    TRAINING_NOTE,
     first_table,
     headline,
     list_column_notes,
-    part_note,
     standing_sections,
 )
 from pz_bench.report.content.tables import paper_sections
@@ -126,9 +125,9 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
         parts += _floats(section.table, board.title, notes, f"{board.suite}-{section.anchor}")
     for number, part in enumerate(board.parts, start=1):
         alone = board.select(part)
-        notes = [*list_column_notes(board, part), part_note(part)]
+        notes = [*list_column_notes(board, part), part.note, *[TRAINING_NOTE] * part.training]
         notes.append(footnotes.legend(alone, alone.columns, for_paper=True))
-        table = first_table(alone, replace(part, column_notes=()))
+        table = first_table(alone, details=True, training=part.training)
         parts += _floats(table, part.title, notes, f"{board.suite}-table-{number}")
     for start in range(0, len(board.columns), MOST_COLUMNS):
         columns = board.columns[start : start + MOST_COLUMNS]

@@ -14,11 +14,11 @@ from urllib.parse import quote
 
 from pz_bench.report.content import tables
 from pz_bench.report.content.board import Leaderboard
-from pz_bench.report.content.headline import first_tables, headline_columns
+from pz_bench.report.content.headline import Section, first_tables, folded_tables, headline_columns
 from pz_bench.report.prose import findings, footnotes, protocol, standings
 from pz_bench.report.prose.definitions import define_scores
-from pz_bench.report.prose.left_out import list_lacks
-from pz_bench.texttable import Bar, Cell, Header, Table
+from pz_bench.report.prose.left_out import are_lacks_folded, list_lacks
+from pz_bench.texttable import Bar, Cell, Header, Table, split_interval
 from pz_envs._terminal import printable
 
 _ENTITIES = str.maketrans({"&": "&amp;", "<": "&lt;", "~": "&#126;", "$": "&#36;"})
@@ -32,6 +32,8 @@ _PLOTS = {
     "profiles": "Performance profiles",
 }
 _BAR_LETTERS = 25
+_MOST_WIDE_COLUMNS = 6
+"""Columns that fit a page of 880 pixels with their intervals at full size."""
 
 
 def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
@@ -46,28 +48,34 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     shown = 0 if board.standings else 1  # the plots have pz's own mean, not the leaderboard's
     first = list(_first_tables(board))
     shading = " Bars are shaded over the interval." * any("░" in part for part in first)
+    lacks = "\n".join(
+        f"- {_paragraph(sentence)}" + (f" To add it: {_code(command)}" if command else "")
+        for sentence, command in list_lacks(board)
+    )
     parts = [
         f"# {escape(board.title)}",
         f"**{escape(board.question)}**" if board.question else "",
         _paragraph(" ".join(findings.opening(board))),
         *first,
         _paragraph(footnotes.legend(board, columns) + shading),
-        "\n".join(
-            f"- {_paragraph(sentence)}" + (f" To add it: {_code(command)}" if command else "")
-            for sentence, command in list_lacks(board)
-        ),
+        "" if are_lacks_folded(board) else lacks,
         *images[:shown],
     ]
     if departures := standings.list_departures(board):
         parts += ["## Departures from the original", _bullets(departures)]
-    notes = [*findings.further_findings(board), *footnotes.notes(board, columns), *_left_out(board)]
+    parts += [_fold(section.title, _section(section)) for section in folded_tables(board)]
+    if lacks and are_lacks_folded(board):
+        parts.append(_fold("Not run", [lacks]))
+    warnings = footnotes.split_warnings(board, by_seed=False)
+    notes = [*warnings.lesser, *findings.further_findings(board), *footnotes.notes(board, columns)]
+    notes += _left_out(board)
     if any(name.endswith("-training.svg") for name in pictures):
         notes.append(f"Learning curves. {footnotes.curves_caption(board)}")
     view = shlex.join(["pz-bench", "view", "ROW", "--suite", board.suite, "--failed"])
     failures = f"Why episodes failed: {_code(view)}" if board.origin else ""
     parts.append(_fold("Notes", [_bullets([*notes, *define_scores(board)]), failures]))
-    if warnings := footnotes.warnings(board, by_seed=False):
-        parts.append(_fold(f"Warnings ({len(warnings)})", [_bullets(warnings)]))
+    if warnings.shown:
+        parts.append(_fold(f"Warnings ({len(warnings.shown)})", [_bullets(warnings.shown)]))
     parts.append(_fold("Protocol", [escape(protocol.paragraph(board))]))
     if images[shown:]:
         parts.append(_fold("More plots", images[shown:]))
@@ -75,7 +83,7 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
         parts.append(_fold(section.title, [pipe_table(section.table), escape(section.note)]))
     command = shlex.join(["pz-bench", "report", "--suite", board.suite])
     parts.append(
-        f"Tests of pairs, settings, seeds and definitions are in {escape(board.suite)}.json, and "
+        f"Tests of pairs, settings, seeds and training logs are in {escape(board.suite)}.json, and "
         f"on the HTML page that {_code(command)} writes."
     )
     return "\n\n".join(filter(None, parts)) + "\n"
@@ -84,7 +92,16 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
 def _first_tables(board: Leaderboard) -> Iterator[str]:
     for section in first_tables(board):
         yield f"## {escape(section.title)}" if section.title not in ("", board.title) else ""
-        yield from (pipe_table(_with_bars(section.table)), _paragraph(section.note))
+        yield from _section(section)
+
+
+def _section(section: Section) -> list[str]:
+    return [score_table(section.table), _paragraph(section.note), _bullets(section.column_notes)]
+
+
+def score_table(table: Table) -> str:
+    """Return a table of scores: with bars if it has one column of them, compact if it has many."""
+    return pipe_table(_with_bars(table), compact=len(table.headers) > _MOST_WIDE_COLUMNS)
 
 
 def _with_bars(table: Table) -> Table:
@@ -138,24 +155,34 @@ def _paragraph(text: str) -> str:
     return re.sub(r"^(\d*)([-+.)#])", r"\1\\\2", escape(text))
 
 
-def pipe_table(table: Table) -> str:
-    """Return a table; notes stand on a line of their own, in small letters."""
+def pipe_table(table: Table, *, compact: bool = False) -> str:
+    """Return a table; notes stand on a line of their own, in small letters.
+
+    A ``compact`` table has its intervals and ranks in small letters too.
+    """
     heads = [_with_note(escape(head.text), head.note) for head in table.headers]
     align = ["---:" if table.is_numeric(column) else "---" for column in range(len(heads))]
-    rows = [list(map(_cell, row)) for row in table.rows]
-    if any(footers := [escape(head.footer) for head in table.headers]):
-        rows.append([f"<sub>{footer}</sub>" if footer else "" for footer in footers])
+    rows = [[_cell(cell, compact=compact) for cell in row] for row in table.rows]
+    if compact and table.headers[0].link == "rank":
+        rows = [[_small(rank), *cells] for rank, *cells in rows]
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (heads, align, *rows))
 
 
-def _cell(cell: Cell) -> str:
+def _cell(cell: Cell, *, compact: bool) -> str:
     text = escape(cell.text)
-    text = _with_note(f"**{text}**" if cell.strong else text, cell.note)
-    return _with_note(text, cell.training)
+    value, interval, rest = map(escape, split_interval(cell))
+    if compact and interval:
+        text = f"{value} {_small(interval)}{rest}"
+    return _with_note(f"**{text}**" if cell.strong else text, cell.note)
+
+
+def _small(text: str) -> str:
+    return f"<sub>{text.replace(' ', '&nbsp;')}</sub>"
 
 
 def _with_note(text: str, note: str) -> str:
-    return f"{text}<br><sub>{escape(note)}</sub>" if note else text
+    lines = "<br>".join(map(escape, note.split(" · ")))
+    return f"{text}<br><sub>{lines}</sub>" if note else text
 
 
 def _code(text: str) -> str:

@@ -92,6 +92,8 @@ def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
     elif board.question:
         yield Text(printable(board.question), style="bold")
     for part in board.parts:
+        if part.folded and part is not board.parts[0]:
+            continue
         alone = board.select(part)
         yield _Headline(alone, alone.columns)
         yield from (Text(printable(note), style="dim") for note in list_column_notes(board, part))
