@@ -105,7 +105,7 @@ nav:
       - Your own environment: guides/new-environment.md
       - Other projects, both ways: envs/foreign.md
   - Agents:
-      - Your own agent: guides/agent.md
+      - The agent SDK: guides/agent.md
       - An agent that learns: guides/learning-agent.md
       - Programs and frameworks: guides/programs.md
       - Local and API models: models.md

@@ -141,6 +141,7 @@ questions:
     controls: {unizero: UniZero, mini-prior alone: its prior alone}
     answer: Yes, in this easy game. UniZero does as well without a prior.
   - suite: study
+    page: benchmarks/README.md
     question: Does GRPO on a small model beat imitation?
     game: ALFWorld's unseen games
     row: grpo
@@ -148,12 +149,14 @@ questions:
     controls: {dagger: imitation (DAgger)}
     answer: No. It beats shuffled rewards, and ties with eight other RL algorithms.
   - suite: study
+    page: benchmarks/README.md
     question: Does GRPO learn arithmetic puzzles?
     game: Countdown
     row: grpo
     column: Countdown (3 numbers)
     answer: It learns to try more often. A blind search does better.
   - suite: pretrained
+    page: benchmarks/README.md
     question: Does GRPO train SmolLM2-135M in 120 episodes?
     game: BabyAI
     row: grpo
@@ -162,6 +165,7 @@ questions:
     not_controls: [teacher]
     answer: It beats the initial model, but not a method that has no language model.
   - suite: reflection
+    page: benchmarks/README.md
     question: Does R3L's reflection help when wins are rare?
     game: Vault with six keys, a game built for it
     row: r3l
