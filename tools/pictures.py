@@ -1,9 +1,10 @@
-"""Makes the pictures of the viewer in docs/images; it needs Chromium.
+"""Makes the pictures of the viewer and a leaderboard in docs/images; it needs Chromium.
 
     python tools/pictures.py [SUITE]      # viewer-dark.png, from a committed store
     python tools/pictures.py --run RUN    # priorzero.png, one turn of the run's replay
+    python tools/pictures.py grid --page  # leaderboard.png, the README's
 
-The README's picture is of PriorZero in the Sokoban of the matrix `from-rewards`, with seed 31.
+priorzero.png is of PriorZero in the Sokoban of the matrix `from-rewards`, with seed 31.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ BROWSERS = ("chromium", "chromium-browser", "google-chrome", "chrome")
 
 _EPISODES = 5
 _ONE_TURN = "nav, #why, .instruction { display: none } #frame { display: block }"
+_FIRST_TABLE = "main > * + *, footer, .answer { display: none } header { margin-bottom: 1rem }"
 _OFFLINE = (
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars"),
     *("--disable-background-networking", "--disable-component-update", "--disable-sync"),
@@ -65,8 +67,13 @@ def draw_turn(browser: str, run: str) -> Image.Image:
     """Return the viewer's picture of a turn that the search decides."""
     episode, turn = find_overruled_turn(run)
     shown = replay.play(f"{run}:{episode}", 1)
-    text = page.to_html(shown.groups, replay=True).replace("</style>", f"{_ONE_TURN}</style>")
-    image = screenshot(browser, text.encode(), (1000, 900), scale=2, anchor=f"#turn={turn}")
+    return draw_part(browser, page.to_html(shown.groups, replay=True), _ONE_TURN, f"#turn={turn}")
+
+
+def draw_part(browser: str, html: str, style: str, anchor: str = "") -> Image.Image:
+    """Return a picture of what the CSS ``style`` leaves of a page."""
+    text = html.replace("</style>", f"{style}</style>")
+    image = screenshot(browser, text.encode(), (1000, 900), scale=2, anchor=anchor)
     page_colour = Image.new("RGB", image.size, image.getpixel((0, 0)))
     _, top, _, bottom = ImageChops.difference(image, page_colour).getbbox()
     return image.crop((0, 0, image.width, bottom + top))
@@ -78,6 +85,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("suite", nargs="?", default="quickstart", choices=leaderboards["suites"]())
     parser.add_argument("--run", help="the folder of a PriorZero run with `recommended`")
+    parser.add_argument("--page", action="store_true", help="draw the suite's first table")
     parser.add_argument("--out", type=Path, default=TOOLS.parent / "docs" / "images")
     given = parser.parse_args()
     browser = next(filter(None, map(shutil.which, BROWSERS)), None)
@@ -85,6 +93,9 @@ def main() -> None:
         parser.error(f"none of {', '.join(BROWSERS)} is on the PATH; install Chromium")
     if given.run:
         name, image = "priorzero.png", draw_turn(browser, given.run)
+    elif given.page:
+        html = dict(leaderboards["all_files"]([given.suite]))[f"{given.suite}.html"]
+        name, image = "leaderboard.png", draw_part(browser, html.decode(), _FIRST_TABLE)
     else:
         episodes = dict(leaderboards["all_files"]([given.suite]))[f"{given.suite}-episodes.html"]
         name, image = "viewer-dark.png", screenshot(browser, episodes, (1100, 720))

@@ -133,30 +133,22 @@ def write_summary(summary: Entry, language: str) -> str:
     """Return a part of a README, with its figures and its table of means."""
     board, columns = read_board(summary["suite"]), summary.get("columns", {})
     lines = [["", *columns.values()], ["---", *["---:"] * len(columns)]]
-    for row in summary.get("rows", ()):
-        means = (
-            write_mean(board, row["labels"], column, is_won=column in summary.get("won", ()))
-            for column in columns
-        )
-        lines.append([row.get(language, row["en"]), *means])
+    for label, names in summary.get("rows", {}).items():
+        means = (write_mean(board, label, column) for column in columns)
+        lines.append([names.get(language, names["en"]), *means])
     table = "\n".join(f"| {' | '.join(line)} |" for line in lines)
-    text = _FIGURE.sub(lambda m: write_mean(board, [m[1]], m[2]), summary["text"][language])
+    text = _FIGURE.sub(lambda m: write_mean(board, m[1], m[2]), summary["text"][language])
     return text.strip().format(table=table)
 
 
-def write_mean(
-    board: Leaderboard, labels: Sequence[str], heading: str, *, is_won: bool = False
-) -> str:
-    """Return the rounded score of the first of these rows that has one in a column."""
-    rows = {row.label: row for row in board.rows}
+def write_mean(board: Leaderboard, label: str, heading: str) -> str:
+    """Return a row's rounded score in a column."""
     column = {column.short: column for column in board.environments}[heading]
-    for label in labels:
-        score = rows[label].score(column.name)
-        if score and score.value is not None:
-            share = score.success_rate if is_won else score.value
-            mean = score.score if column.max_points else 100 * share
-            return str(math.floor(round(mean, 6) + 0.5)).replace("-", "\N{MINUS SIGN}")
-    return ABSENT
+    score = {row.label: row for row in board.rows}[label].score(column.name)
+    if score is None or score.value is None:
+        return ABSENT
+    mean = score.score if column.max_points else 100 * score.value
+    return str(math.floor(round(mean, 6) + 0.5)).replace("-", "\N{MINUS SIGN}")
 
 
 def pages() -> dict[Path, str]:

@@ -6,72 +6,56 @@ main: [grid, models, from-rewards, priorzero]
 
 # The READMEs' results, in their order there.
 #   text: by language. It may have {table}, and figures such as {ROW @ COLUMN}.
-#   columns: the suite's headings, with those to show. won: those that show the success rate.
-#   rows: each shows the first of its `labels` that has a score in the column.
+#   columns: the suite's headings, with those to show.
+#   rows: the suite's labels, with their names by language.
 summaries:
-  - suite: from-rewards
-    text:
-      en: |
-        **From rewards alone, in minutes on one CPU core, pz's PriorZero learns to win {priorzero @ ALFWorld unseen} % of ALFWorld's unseen games.** Its warm start, a linear
-        policy, earns that; untrained it wins {word-overlap rule @ ALFWorld unseen} %. In small Sokoban rooms the search earns the score: {priorzero @ Sokoban 6×6} % with it, and {no search @ Sokoban 6×6} % without.
-      zh: |
-        **只靠奖励，用一个 CPU 核训练几分钟，pz 的 PriorZero 就能赢下 ALFWorld 未见游戏的 {priorzero @ ALFWorld unseen} %。** 这来自它的热启动，即一个线性策略；该策略未经训练时胜率为 {word-overlap rule @ ALFWorld unseen} %。在小型 Sokoban 中，分数来自搜索：有搜索时为 {priorzero @ Sokoban 6×6} %，没有时为 {no search @ Sokoban 6×6} %。
   - suite: grid
     columns:
-      ALFWorld: ALFWorld seen
-      WebShop-1000: WebShop-1000
-      ScienceWorld: ScienceWorld, one task
-      Countdown: Countdown
-      Math: Math
-      Zork I (Zork1 r119): Zork I
-    won: [WebShop-1000]
+      Zork I (Zork1 r119): Zork I<br><sub>points of 350</sub>
+      ALFWorld: ALFWorld seen<br><sub>% won</sub>
+      WebShop-1000: WebShop-1000<br><sub>% score</sub>
+      ScienceWorld: ScienceWorld, 1 task of 30<br><sub>% score</sub>
+      Countdown: Countdown, 3 numbers ≤20<br><sub>% solved</sub>
+      Math: Easy generated math<br><sub>% solved</sub>
     rows:
-      - {labels: [priorzero], en: PriorZero}
-      - {labels: [priorzero-ppo], en: PriorZero-PPO}
-      - {labels: [unizero], en: UniZero}
-      - {labels: [grpo], en: GRPO}
-      - {labels: [opmd], en: OPMD}
-      - {labels: [raft], en: RAFT}
-      - {labels: [r3l], en: R3L}
-      - {labels: [prior alone], en: "*Prior alone*", zh: "*仅用先验*"}
-      - {labels: ["frozen prior, no tree"], en: "*Frozen prior, no tree*", zh: "*冻结先验，无搜索树*"}
-      - labels: [hand rule, go-explore]
-        en: "*Hand rule (Zork: Go-Explore)*"
-        zh: "*手写规则（Zork：Go-Explore）*"
+      unizero: {en: UniZero}
+      priorzero: {en: PriorZero}
+      grpo: {en: GRPO}
+      opmd: {en: OPMD}
+      raft: {en: RAFT}
+      r3l: {en: R3L}
+      zeroshot: {en: "*Initial model*", zh: "*初始模型*"}
+      hand rule: {en: "*Hand rule*", zh: "*手写规则*"}
+      random: {en: "*Random*", zh: "*随机策略*"}
     text:
       en: |
         {table}
 
-        Means of three seeds, with controls in italics: percent of held-out tasks won, ScienceWorld's score (random play: {random @ ScienceWorld}), and points of 350 in the Zork trained on.
-        UniZero starts from scratch; the language models (1 M weights) imitated a teacher, except in Zork. Here MCTS adds nothing, and no method clearly beats the last row.
-        [Budgets differ](leaderboards/grid.md): in Countdown and Math, PriorZero samples nine replies, and RL gets 24 times the episodes.
+        [`--matrix grid`](leaderboards/grid.md): means of three seeds, from models of 1 M weights that first imitated a teacher, except in Zork.
+        UniZero starts from scratch.
+        PriorZero's learned heads and loop penalty earn most of its gain, and MCTS nothing measurable.
+        Zork is scored in its training game, where directed exploration earns the points.
+        The first four games list their commands. In the others, PriorZero samples nine replies, and RL gets 24 times the episodes.
       zh: |
         {table}
 
-        三个随机种子的均值，斜体为对照：留出任务的胜率、ScienceWorld 的得分（随机策略为 {random @ ScienceWorld}），以及训练所用 Zork 中的分数（满分 350）。UniZero 从零开始；语言模型约有一百万个参数，除 Zork 外，均先模仿过教师。在此表中 MCTS 没有贡献，也没有方法明显优于最后一行。[各行预算不同](leaderboards/grid.md)：在 Countdown 和 Math 中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。
+        [`--matrix grid`](leaderboards/grid.md)：三个随机种子的均值；初始模型约有一百万个参数，除 Zork 外均先模仿过教师；UniZero 从零开始。PriorZero 的提升主要来自学到的预测头和循环惩罚，MCTS 没有可测的贡献。Zork 在训练所用的同一个游戏中评分，分数来自定向探索。前四个游戏列出可用命令；在其余两个中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。
   - suite: from-rewards
-    columns:
-      ALFWorld unseen: ALFWorld unseen
-      WebShop-1000: WebShop-1000
-      WebShop-1000, new products: WebShop, new products
-      ScienceWorld: ScienceWorld
-      Sokoban 6×6: Sokoban
-      BabyAI: BabyAI
-    rows:
-      - {labels: [priorzero], en: PriorZero}
-      - {labels: [warm start alone], en: "*Warm start alone*", zh: "*仅用热启动*"}
-      - {labels: ["WebShop's rule", word-overlap rule], en: "*Untrained (WebShop: its rule)*",
-         zh: "*未训练（WebShop：自带规则）*"}
     text:
       en: |
-        {table}
+        **Warm start.** This linear policy, designed on ALFWorld, learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
+        templated goals, listed commands and 50 turns.
 
-        [`--matrix from-rewards`](leaderboards/from-rewards.md) has the same units, more turns, and all 30 ScienceWorld tasks. These rows choose among listed commands.
-        The warm start was designed on ALFWorld and WebShop. Only Sokoban is searched (best-first), in pz's world model of text, tuned there; the paper's latent model wins {latent model @ Sokoban 6×6} %.
+        **Pretrained model.** [Taught by that policy](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % without the list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
+
+        **Search.** Best-first search in pz's text world model wins {priorzero @ Sokoban 6×6} % of new one-box rooms in Sokoban, where it was tuned. The same run
+        without search wins {no search @ Sokoban 6×6} %, and the paper's latent model {latent model @ Sokoban 6×6} %.
       zh: |
-        {table}
+        **热启动。** 这个线性策略是在 ALFWorld 上设计的，[只靠奖励](leaderboards/from-rewards.md)就能赢下其未见游戏的 {warm start alone @ ALFWorld unseen} %；条件是模板生成的目标、列出的命令和 50 个回合。
 
-        [`--matrix from-rewards`](leaderboards/from-rewards.md) 的单位同上，回合更多，并含 ScienceWorld 的全部 30 个任务。这些行只在列出的命令中选择。热启动是在 ALFWorld 和 WebShop 上设计的。只有 Sokoban 使用搜索（最佳优先），所用的是 pz 的文本世界模型，它曾在该游戏上调参；论文的隐空间模型胜率为 {latent model @ Sokoban 6×6} %。
+        **预训练模型。** [经该策略教学](docs/guides/priorzero.md#teach-a-model-without-demonstrations)后，SmolLM2-135M 不看命令列表的胜率为 {SmolLM2 taught @ ALFWorld unseen} %；教学前为 {SmolLM2 untaught @ ALFWorld unseen} %。
+
+        **搜索。** 在 pz 的文本世界模型中做最佳优先搜索，能赢下 Sokoban 单箱新房间的 {priorzero @ Sokoban 6×6} %；它曾在该游戏上调参。不搜索时为 {no search @ Sokoban 6×6} %，论文的隐空间模型为 {latent model @ Sokoban 6×6} %。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
@@ -111,7 +95,7 @@ questions:
     game: ALFWorld
     row: priorzero
     column: ALFWorld
-    answer: Yes, by its heads and its loop penalty. The tree and the teaching add nothing measurable to them here.
+    answer: Yes, by its heads and its loop penalty. MCTS and the teaching add nothing measurable to them here.
   - suite: priorzero
     question: Does PriorZero learn a text adventure?
     game: Zork I

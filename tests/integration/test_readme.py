@@ -17,9 +17,10 @@ def code(page):
 
 def test_the_first_screen_says_what_pz_is_and_how_to_set_it_up():
     screen = README.partition("\n## ")[0]
-    for name in ("Gymnasium", "PriorZero", "GRPO", "API model", "not run on a GPU"):
+    for name in ("Gymnasium", "PriorZero", "GRPO", "SDK", "pz_envs", "pz_agents", "pz_bench"):
         assert name in screen
-    install = "pip install -c constraints.txt '.[jericho,scienceworld]'"
+    assert "## Limits\n\n- pz has not run on a GPU" in README
+    install = "pip install -c constraints.txt '.[jericho,scienceworld,ray]'"
     for command in ("make bench", "make test", ".venv/bin/activate", install):
         assert command in screen
 
