@@ -15,6 +15,8 @@ CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shuti
 def _command(folder):
     words = [CHROMIUM, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]
     words += ["--disable-dev-shm-usage", "--no-first-run", "--host-resolver-rules=MAP * ~NOTFOUND"]
+    words += ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
+    words += ["--disable-quic"]
     return [*words, f"--user-data-dir={folder / 'profile'}"]
 
 
