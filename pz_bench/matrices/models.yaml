@@ -7,8 +7,9 @@ title: Five methods on two pretrained models
 question: Which methods turn a pretrained model's knowledge into wins on new words?
 answer: >-
   With SmolLM2-135M, PriorZero wins {? priorzero · 135M @ Crates} % of Crates and {? priorzero · 135M
-  @ Opposite} % of Opposite. Without a model it wins {priorzero · no model @ Crates} and {priorzero ·
-  no model @ Opposite} %. GRPO, OPMD, RAFT and R3L, with fewer episodes, win {grpo · 135M | opmd ·
+  @ Opposite} % of Opposite. PriorZero without a model wins {priorzero · no model @ Crates} % of
+  Crates and {priorzero · no model @ Opposite} % of Opposite.
+  GRPO, OPMD, RAFT and R3L, with fewer episodes, win {grpo · 135M | opmd ·
   135M | raft · 135M | r3l · 135M @ Crates} and {grpo · 135M | opmd · 135M | raft · 135M | r3l · 135M
   @ Opposite} %, and the untrained model {untrained · 135M @ Crates} and {untrained · 135M @ Opposite}
   %. Both games were written for pz. In ALFWorld's unseen games the taught model wins {? SmolLM2
@@ -34,7 +35,7 @@ tables:
       model. The other four train the top eight layers for eight steps of 48 episodes, without a KL
       term, and choose among the listed commands. Their one learning rate was tried on the dev
       words, at 135M. R3L could read none of its short reflections and never retried, so its rows
-      measure only its loss.
+      measure only its loss. A CPU time may include about 15 seconds of start-up.
   - title: A taught model in ALFWorld
     columns: [ALFWorld unseen]
     training: true
