@@ -69,11 +69,13 @@ BETAS = (0.9, 0.95)
 
 
 def rft_loss(tokens: Tokens, settings: LanguageLearnerSettings) -> Loss:
-    """Return a micro-batch's share of rft_weight RFT + kl KL."""
+    """Return a micro-batch's share of rft_weight RFT + kl KL. Token targets replace RFT."""
     mask, advantages = tokens.mask, tokens.advantages
     mean = partial(aggregate, mask=mask, how="token_mean", totals=tokens.totals)
     ratios = ratio(tokens.log_probs, tokens.old_log_probs, mask)
-    if settings.rft == "clipped":
+    if tokens.divergences is not None:
+        rft = mean(tokens.divergences)
+    elif settings.rft == "clipped":
         rft = mean(clipped_policy_loss(ratios, advantages, mask, settings.clip, settings.clip))
     else:
         rft = mean(policy_gradient_loss(tokens.log_probs, advantages, mask))

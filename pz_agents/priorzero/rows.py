@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 
@@ -9,13 +10,21 @@ import numpy as np
 from numpy.typing import NDArray
 
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.algorithms.targets import IMPOSSIBLE, TokenTarget, add_targets
 from pz_agents.learner.command_imitation import add_commands, add_imitation
 from pz_agents.priorzero.advantages import normalised
 from pz_agents.priorzero.prior import Decision
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.priorzero.targets import ReplyExample
 from pz_agents.search.mcts import visit_policy
+from pz_agents.search.tree import Floats
 from pz_agents.types import _UNSCORED, Ids, shared_length
+
+_TOKEN_FIELDS = ("mask", "log_probs", "advantages")
+_MIN_PREFIX_PROB = 0.02
+
+_REST_PROB = 1e-9
+"""Of all tokens that no listed reply has. With 0 the KL would not see them."""
 
 
 def make_rows(
@@ -54,17 +63,52 @@ def make_reply_row(example: ReplyExample, *, has_kl: bool) -> TrainRow:
     return add_commands(row, start, example.candidates, example.target)
 
 
-def make_conversation_rows(turns: Iterable[tuple[Ids, Ids]]) -> list[TrainRow]:
-    """Return rows that train the reply after each prompt; prompts that grow share one row."""
+def make_conversation_rows(
+    turns: Iterable[tuple[Ids, Ids]], targets: Sequence[TokenTarget] = ()
+) -> list[TrainRow]:
+    """Return rows that train the reply after each prompt; prompts that grow share one row.
+
+    With ``targets``, one for each turn, only the tokens that these cover are trained.
+    """
     rows: list[TrainRow] = []
-    for prompt, reply in turns:
+    row_targets: tuple[tuple[int, TokenTarget], ...] = ()
+    for turn, (prompt, reply) in enumerate(turns):
         row = plain_row(np.append(prompt, reply), len(prompt))
         if rows and shared_length(rows[-1].ids, prompt) == len(rows[-1].ids):
             earlier = rows.pop()
-            for name in ("mask", "log_probs", "advantages"):
+            for name in _TOKEN_FIELDS:
                 getattr(row, name)[: len(earlier.ids)] = getattr(earlier, name)
-        rows.append(row)
+        else:
+            row_targets = ()
+        if targets:
+            row_targets += ((len(prompt), targets[turn]),)
+            for name in _TOKEN_FIELDS:
+                getattr(row, name)[len(prompt) + len(targets[turn].ids) :] = 0
+        rows.append(add_targets(row, row_targets, is_reverse=False))
     return rows
+
+
+def make_token_target(reply: Ids, listed: Sequence[Ids], probs: Floats) -> TokenTarget:
+    """Return the next-token distributions along ``reply``, from ``probs`` [A] of whole replies.
+
+    They end where ``reply`` leaves the likely ones.
+    """
+    matching = list(zip(listed, probs.tolist(), strict=True))
+    nexts: list[dict[int, float]] = []
+    for depth, token in enumerate(reply):
+        total = sum(prob for _, prob in matching)
+        if total < _MIN_PREFIX_PROB:
+            break
+        nexts.append(defaultdict(float))
+        for other, prob in matching:
+            nexts[-1][other[depth]] += prob / total
+        matching = [(other, prob) for other, prob in matching if other[depth] == token]
+    ids = np.full((len(nexts), max(map(len, nexts))), -1, np.int64)
+    log_probs = np.full(ids.shape, IMPOSSIBLE, np.float32)
+    for depth, shares in enumerate(nexts):
+        ids[depth, : len(shares)] = list(shares)
+        log_probs[depth, : len(shares)] = np.log(np.maximum(list(shares.values()), _REST_PROB))
+    return TokenTarget(ids, log_probs, np.full(len(nexts), np.log(_REST_PROB), np.float32))
 
 
 def _make_row(decision: Decision, settings: LanguageLearnerSettings) -> TrainRow:

@@ -36,6 +36,31 @@ class NamedLamps(Lamps):
         return Outcome(f"Lamp {name} is {self._colour}", 0.0, admissible_commands=COMMANDS)
 
 
+class DarkLamps(Lamps):
+    """The buttons appear after `switch on`. Bells and unlisted commands do nothing."""
+
+    in_the_dark = COMMANDS[:2]
+
+    def _start(self, seed, options):
+        super()._start(seed, options)
+        self._listed = (*self.in_the_dark, "switch on")
+        return Outcome("It is dark.", 0.0, admissible_commands=self._listed)
+
+    def _advance(self, command):
+        if command not in self._listed or "bell" in command:
+            return Outcome("Nothing happens.", 0.0, admissible_commands=self._listed)
+        if command == "switch on":
+            self._listed = COMMANDS[-3:]
+            return Outcome(f"The lamp is {self._colour}", 0.0, admissible_commands=self._listed)
+        return super()._advance(command)
+
+
+class GuessableLamps(DarkLamps):
+    """In hindsight, the look is a detour."""
+
+    in_the_dark = COMMANDS[-2:]
+
+
 class WrongPrior(LanguagePrior):
     """Is sure of a bell, and ranks the buttons last."""
 
@@ -123,3 +148,15 @@ def taught(**changes):
         **{"width": 8, "layers": 1, "updates": 1, "search": "none"},
     }
     return build_settings(merge_settings(given, changes), "the test")
+
+
+def tutored(**changes):
+    """Return a short run whose untrained warm start makes detours, so that a tutor teaches."""
+    given = {
+        "env": f"{__name__}:DarkLamps",
+        "steps": 3,
+        "max_turns": 8,
+        "warm_start": {"steps": 0},
+        "teaching": {"trial": False, "hindsight_episodes": 40},
+    }
+    return taught(**merge_settings(given, changes))

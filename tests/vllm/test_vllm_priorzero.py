@@ -4,7 +4,7 @@ import contextlib
 
 import numpy as np
 import pytest
-from lamps import recommended, taught
+from lamps import recommended, taught, tutored
 from paper_runs import paper
 
 from pz_agents.acting.root_prior import PriorInput
@@ -46,9 +46,10 @@ def test_recommended_reads_hidden_states_from_the_learner(tmp_path, env):
     assert trainer.texts.states(trainer.replay.segments[-1].observations[:1]).any()
 
 
-def test_warm_start_teaches_the_engines_model(tmp_path):
+@pytest.mark.parametrize("build", [taught, tutored])
+def test_warm_start_teaches_the_engines_model(tmp_path, build):
     placed = {"runtime": "ray", "engines": 1, "colocate_all": True, "vllm_required": True}
-    policy = train(taught(verdict_episodes=4, **placed), tmp_path)
+    policy = train(build(verdict_episodes=4, **placed), tmp_path)
     *_, teaching, guided = read_metrics(tmp_path / "metrics.jsonl")
     assert teaching["train/llm_updates"] > 0
     assert teaching["train/llm_engine_gap"] < 1e-2

@@ -2,6 +2,8 @@
 
     loss = -sft_weight * mean over the commands' tokens of log p(token) + kl KL
 
+Where a lesson has targets q, KL(q || p) of the next token replaces -log p(token).
+
 An episode is one conversation, so each of its tokens is read once. The loss is over the whole
 vocabulary, so the model learns to write commands without a list. The learner, its ranks and the
 engines are those of ``prior_trainer.py``.
@@ -9,7 +11,8 @@ engines are those of ``prior_trainer.py``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,19 +22,20 @@ import torch
 from pz_agents.acting.root_prior import GameKind
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.cluster.pooled_model import PooledModel
+from pz_agents.learner.muon import Muon
 from pz_agents.models import load_model
 from pz_agents.models.protocol import LanguageModel
-from pz_agents.planner.replay import Episode
 from pz_agents.policy_records.play import read_play_record, record_of_settings, write_play_record
 from pz_agents.priorzero.engine_probe import EngineProbe
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.model_files import FOLDER
 from pz_agents.priorzero.own_prompt import OwnPrompt
 from pz_agents.priorzero.prior_trainer import UpdatedPriorTrainer
-from pz_agents.priorzero.rows import make_conversation_rows
+from pz_agents.priorzero.rows import make_conversation_rows, make_token_target
+from pz_agents.priorzero.text.recovery import Lesson
 from pz_agents.priorzero.text.teaching import list_states, load_own_prior
+from pz_agents.prompting.conversation import write_command
 from pz_agents.training import checkpoint
-from pz_agents.types import Ids
 
 if TYPE_CHECKING:
     from pz_agents.learner.sharding import Shards
@@ -52,15 +56,23 @@ class ImitationTrainer(UpdatedPriorTrainer):
         play = {"template": writer.template.name, "max_new_tokens": _REPLY_TOKENS}
         writer.record = record_of_settings(settings.resolved() | play)
 
-    def write_rows(self, episode: Episode, game: GameKind) -> list[TrainRow]:
-        """Return an episode's rows: one, unless it exceeds the context or `history`."""
-        return make_conversation_rows(self._write_turns(episode, game))
+    @property
+    def writes_unlisted(self) -> bool:
+        """Whether a reply can play a command that is not listed; a number cannot."""
+        return not self._writer.template.numbered
 
-    def _write_turns(self, episode: Episode, game: GameKind) -> Iterator[tuple[Ids, Ids]]:
-        writer = self._writer
-        for state, command in zip(list_states(episode, game), episode.commands, strict=True):
-            reply = writer.encode(writer.replies(state)[state.commands.index(command)])
-            yield writer.prompt_ids(state, len(reply)), reply
+    def write_rows(self, lesson: Lesson, game: GameKind) -> list[TrainRow]:
+        """Return a lesson's rows: one, unless it exceeds the context or `history`."""
+        writer, encode = self._writer, cache(self._writer.encode)
+        turns, targets = [], []
+        for state in list_states(lesson.episode, game):
+            command = lesson.episode.commands[state.turn]
+            reply = encode(write_command(writer.template, command, game.reply_tag, state.commands))
+            turns.append((writer.prompt_ids(state, len(reply)), reply))
+            if lesson.targets:
+                listed = list(map(encode, writer.replies(state)))
+                targets.append(make_token_target(reply, listed, lesson.targets[state.turn]))
+        return make_conversation_rows(turns, targets)
 
     def imitate(self, rows: Sequence[TrainRow], rate_share: float) -> dict[str, float]:
         """Take a step's updates at a share of the learning rate, and publish the weights."""
@@ -104,7 +116,11 @@ def make_learners(
     # The cross-entropy of given tokens is their policy gradient with the advantage 1.
     loss = {"sft_weight": 0.0, "rft_weight": options.sft_weight, "rft": "reinforce"}
     options, training = options.model_copy(update=loss), settings.training()
-    return [LanguageLearner(model, options, seed=settings.seed, training=training, shards=shards)]
+    learner = LanguageLearner(model, options, seed=settings.seed, training=training, shards=shards)
+    if settings.teaching.optimizer == "muon":
+        matrices = (weight for weight in learner.module.parameters() if weight.requires_grad)
+        learner.optimizer = Muon(matrices, options.learning_rate, options.weight_decay)
+    return [learner]
 
 
 def write_random_model(spec: str, target: Path, seed: int) -> None:

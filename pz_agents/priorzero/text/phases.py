@@ -1,8 +1,9 @@
 """The phases of a run from rewards with a language model, whose passes are spent where they count.
 
 1. The run of ``from_rewards.py`` learns without the model. Its agent is the teacher.
-2. If the model plays worse (``trial.py``), it imitates the teacher's best episodes
-   (``imitation.py``), without their loops (``shortening.py``).
+2. If the model plays worse (``trial.py``), it imitates (``imitation.py``) a tutor that was fitted
+   to hindsight labels (``hindsight.py``), in episodes with mistakes (``recovery.py``). Without a
+   tutor it imitates the teacher's best episodes, without their loops (``shortening.py``).
 3. The model is frozen, and is the prior of the search.
 
 A trial decides whether the teacher or the model alone is the run's agent: the one before the
@@ -15,21 +16,19 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import statistics
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
 from pz_agents.acting.actor import BaseActor, PriorActor
 from pz_agents.acting.collector import Collector, Played, mean
 from pz_agents.acting.policy_files import policy_folder, read_part
+from pz_agents.acting.warm_start.policy import WarmPolicy
 from pz_agents.acting.warm_start.validation import MIN_LEAD_Z, Validation, is_clear_lead
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.models import starting_model
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.replay import Episode
 from pz_agents.priorzero.model_files import FOLDER, first_model, trained_model
 from pz_agents.priorzero.prior import OwnPromptPrior
 from pz_agents.priorzero.prior_trainer import (
@@ -38,16 +37,12 @@ from pz_agents.priorzero.prior_trainer import (
     start_ranks,
 )
 from pz_agents.priorzero.text.fair_trial import FairTrial, find_words, play_fair_trial
+from pz_agents.priorzero.text.hindsight import fit_tutor
 from pz_agents.priorzero.text.imitation import ImitationTrainer, write_random_model
 from pz_agents.priorzero.text.on_planner import GuidedPlannerActor, GuidedPlannerSettings
 from pz_agents.priorzero.text.prior_weights import PriorWeights
-from pz_agents.priorzero.text.shortening import (
-    ReplayActor,
-    find_revealing,
-    read_episode,
-    select_best,
-    shorten,
-)
+from pz_agents.priorzero.text.recovery import Lesson, play_lessons
+from pz_agents.priorzero.text.shortening import read_best, shorten_best
 from pz_agents.priorzero.text.teaching import load_own_prior
 from pz_agents.priorzero.text.trial import (
     STOP_Z,
@@ -71,10 +66,8 @@ from pz_envs.seeding import derive_seed
 
 _STATE_FILE = "teaching.json"
 _WORDS_FILE = "known_words.json"
+_TUTOR_FOLDER = "tutor"
 _RANDOM_START = "random-start"
-
-_MAX_LENGTH = 2.0
-"""A shortened episode is left out if it has over so many times the median turns."""
 
 _FEW_LOST = 2
 """A leader that has lost no more of the trial's tasks leaves hardly any room for a clear lead."""
@@ -105,6 +98,7 @@ class _State:
     outcomes: Validation = field(default_factory=Validation)
     seeds: list[int] = field(default_factory=list)
     has_caught_up: bool = False
+    has_tutor: bool = False
 
     @classmethod
     def read(cls, policy: Path) -> _State:
@@ -131,6 +125,7 @@ class Teaching:
 
     Args:
         policy: the planner's networks, for the search with the model.
+        warm_policy: the warm start, whose features the tutor has.
         build_teacher: builds the actor that plays best without the model.
         stack: ends the engines and the learner ranks, which live on ``runtime``.
 
@@ -147,16 +142,20 @@ class Teaching:
         *,
         game: Collector,
         policy: Policy,
+        warm_policy: WarmPolicy,
         build_teacher: Callable[[], BaseActor],
         runtime: Runtime | None,
         stack: contextlib.ExitStack,
     ) -> None:
         self.settings, self._game, self._policy = settings, game, policy
-        self._build_teacher = build_teacher
+        self._warm_policy, self._build_teacher = warm_policy, build_teacher
         self._state = _State.read(resumed / "policy") if resumed else _State()
         self._known_words: set[str] = set()
         if resumed and settings.teaching.fair_trial:
             self._known_words.update(read_json(resumed / _WORDS_FILE)["words"])
+        self._tutor: WarmPolicy | None = None
+        if resumed and self._state.has_tutor:
+            self._tutor = WarmPolicy.load(resumed / _TUTOR_FOLDER)
         self._trial: Trial | None = None
         self._rows: list[TrainRow] = []
         self.extra: list[Played] = []
@@ -259,13 +258,20 @@ class Teaching:
             if not self._teaches():
                 return self._trial.by_teacher
             self.extra += self._trial.by_teacher
+            if settings.teaching.hindsight_episodes:
+                self._tutor = fit_tutor(self._play_extra, teacher, self._warm_policy, settings)
         assert isinstance(trainer, ImitationTrainer)
         numbers = range(settings.episodes_per_step)
-        played = game.play_tasks(
-            teacher, [derive_seed(settings.seed, "teach", step, n) % 2**31 for n in numbers]
-        )
-        for episode in self._shorten_best(played, teacher.texts):
-            self._rows += trainer.write_rows(episode, teacher.game)
+        seeds = [derive_seed(settings.seed, "teach", step, n) % 2**31 for n in numbers]
+        played = game.play_tasks(teacher, seeds)
+        lessons: Iterable[Lesson]
+        if self._tutor:
+            solutions = list(read_best(played, teacher.texts)) if trainer.writes_unlisted else []
+            lessons = play_lessons(self._play_extra, self._tutor, settings, seeds, solutions)
+        else:
+            lessons = map(Lesson, shorten_best(self._play_extra, settings, played, teacher.texts))
+        for lesson in lessons:
+            self._rows += trainer.write_rows(lesson, teacher.game)
             if sum(len(row.ids) for row in self._rows) >= settings.teaching.tokens_per_step:
                 break
         return played
@@ -282,27 +288,19 @@ class Teaching:
             is_pretrained=not self.settings.teaching.random_weights,
         )
 
-    def _shorten_best(self, played: Sequence[Played], texts: Texts) -> Iterator[Episode]:
-        """Yield the won episodes without their loops; if there is none, those that earned most."""
-        seeds = {read_episode(one, texts): one.env_seed for one in played if one.error is None}
-        best, revealing = select_best(list(seeds)), find_revealing(seeds)
-        lengths = [len(episode.commands) for episode in best]
-        for episode in best:
-            shorter = shorten(episode, revealing, partial(self._replay, seeds[episode]))
-            if len(shorter.commands) <= _MAX_LENGTH * statistics.median(lengths):
-                yield shorter
-
-    def _replay(self, seed: int, commands: list[str]) -> Episode | None:
-        actor = ReplayActor(commands, self.settings)
-        [played] = self._game.play_tasks(actor, [seed])
-        self.extra.append(played)
-        return None if played.error else read_episode(played, actor.texts)
+    def _play_extra(self, actor: BaseActor, seeds: Sequence[int]) -> list[Played]:
+        played = self._game.play_tasks(actor, seeds)
+        self.extra += played
+        return played
 
     def _teach(self, step: int) -> dict[str, float]:
         state, steps = self._state, self.settings.teaching.steps
         if self._trial:
             self._record_trial(self._trial, step)
+        state.has_tutor = self._tutor is not None
         metrics = {"teaching/tokens": float(sum(len(row.ids) for row in self._rows))}
+        if state.has_tutor:
+            metrics["teaching/has_tutor"] = 1.0
         if self._rows:
             assert isinstance(self.prior_trainer, ImitationTrainer)
             steps_left = state.began + steps - step + 1
@@ -419,6 +417,9 @@ class Teaching:
         write_json(folder / "policy" / _STATE_FILE, asdict(self._state))
         if self.settings.teaching.fair_trial:
             write_json(folder / _WORDS_FILE, {"words": sorted(self._known_words)})
+        if self._tutor and self._state.has_tutor:
+            (folder / _TUTOR_FOLDER).mkdir()
+            self._tutor.save(folder / _TUTOR_FOLDER)
         if self._state.is_taught:
             self.prior_trainer.save(folder)
         elif self._inherited:

@@ -8,8 +8,11 @@ the model would learn to guess.
 
 from __future__ import annotations
 
+import statistics
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any
 
 import numpy as np
 
@@ -23,13 +26,27 @@ from pz_agents.worldmodel.texts import Texts
 MAX_REPLAYS = 12
 """Of one episode."""
 
+_MAX_LENGTH = 2.0
+"""A shortened episode is left out if it has over so many times the median turns."""
+
+PlayTasks = Callable[[BaseActor, Sequence[int]], list[Played]]
+"""Lets an actor play the training tasks with these seeds."""
+
 
 class ReplayActor(BaseActor):
     """Plays ``commands`` in one episode, and ends it at the first that is not listed."""
 
+    plays_inline = True
+
     def __init__(self, commands: Sequence[str], settings: PlaySettings) -> None:
         super().__init__(Texts(), settings, settings.slots)
         self._commands = commands
+
+    def position(
+        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
+    ) -> Position:
+        """Add a turn to the episode, without giving its texts numbers."""
+        return Position(slot, 0, (), before, self._moment(slot, observation, info, before))
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
         """Return whether the next command can be played."""
@@ -56,6 +73,34 @@ def read_episode(played: Played, texts: Texts) -> Episode:
         terminated=played.terminated,
         won=bool(played.success),
     )
+
+
+def replay_task(
+    play: PlayTasks, settings: PlaySettings, seed: int, commands: list[str]
+) -> Episode | None:
+    """Play ``commands`` in the task of ``seed``; None if the game fails."""
+    actor = ReplayActor(commands, settings)
+    [played] = play(actor, [seed])
+    return None if played.error else read_episode(played, actor.texts)
+
+
+def read_best(played: Sequence[Played], texts: Texts) -> dict[Episode, int]:
+    """Return the episodes of ``select_best``, each with its task's seed."""
+    seeds = {read_episode(one, texts): one.env_seed for one in played if one.error is None}
+    return {episode: seeds[episode] for episode in select_best(list(seeds))}
+
+
+def shorten_best(
+    play: PlayTasks, settings: PlaySettings, played: Sequence[Played], texts: Texts
+) -> Iterator[Episode]:
+    """Yield the best episodes without their loops."""
+    best = read_best(played, texts)
+    revealing = find_revealing(read_episode(one, texts) for one in played if one.error is None)
+    lengths = [len(episode.commands) for episode in best]
+    for episode, seed in best.items():
+        shorter = shorten(episode, revealing, partial(replay_task, play, settings, seed))
+        if len(shorter.commands) <= _MAX_LENGTH * statistics.median(lengths):
+            yield shorter
 
 
 def select_best(episodes: Sequence[Episode]) -> list[Episode]:
@@ -95,14 +140,15 @@ def shorten(
         if cut is None:
             break
         shorter = replay(episode.commands[: cut.start] + episode.commands[cut.stop :])
-        if shorter is not None and _is_as_good(shorter, episode):
+        if shorter is not None and is_as_good(shorter, episode):
             episode = shorter
         else:
             needed.add(tuple(episode.commands[cut]))
     return episode
 
 
-def _is_as_good(new: Episode, old: Episode) -> bool:
+def is_as_good(new: Episode, old: Episode) -> bool:
+    """Return whether ``new`` keeps the win and the return of ``old``."""
     return new.won >= old.won and sum(new.rewards) >= sum(old.rewards) - 1e-9
 
 

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
-from typing import Self
+from typing import Literal, Self
 
 import numpy as np
 from pydantic import Field, field_validator, model_validator
@@ -38,7 +38,7 @@ class TeachingSettings(LanguageLearnerSettings):
     """How the language model is fine-tuned on the planner's episodes."""
 
     learning_rate: float = Field(default=1e-4, gt=0, allow_inf_nan=False)
-    """Learning rate of AdamW."""
+    """Learning rate of the optimizer."""
 
     kl: float = Field(default=0.0, ge=0)
     """Weight of the k3 estimate of the KL to the initial model."""
@@ -78,6 +78,13 @@ class TeachingPhases(Settings):
 
     tokens_per_step: int = Field(default=6000, ge=1)
     """The tokens of these episodes in a step, about; fewer if `episodes_per_step` give no more."""
+
+    hindsight_episodes: int = Field(default=0, ge=0)
+    """Episodes in each of the three rounds that fit a tutor to hindsight labels; 0: no tutor.
+    The model learns a tutor's probabilities, in episodes with mistakes."""
+
+    optimizer: Literal["adamw", "muon"] = "adamw"
+    """The model's optimizer: `adamw` or, for an adapter, `muon`."""
 
     trial: bool = True
     """Whether the model first plays a few training tasks, and is taught only if it plays worse."""

@@ -95,6 +95,7 @@ class TaughtPlannerTrainer(WarmPlannerTrainer):
                 resumed,
                 game=self.games[0],
                 policy=self.policy,
+                warm_policy=self.warm_start.policy,
                 build_teacher=self._build_teacher,
                 runtime=runtime,
                 stack=stack,

@@ -114,9 +114,9 @@ def card():
 
 @pytest.fixture
 def train(card, micro, tmp_path):
-    def run(words, steps=(1, 2), **options):
+    def run(words, steps=(1, 2), env="pz/NumberLine-v0", **options):
         words = [str(micro) if word == "MICRO" else word for word in words]
-        words = ["--env", "pz/NumberLine-v0", *words]
+        words = ["--env", env, *words]
         return card.call("train", words, str(tmp_path), steps, options)
 
     return run
@@ -138,6 +138,20 @@ def test_a_layout_trains_saves_and_resumes(train, name):
     run = train((LAYOUTS | MORE_LAYOUTS)[name])
     assert_trained(run)
     assert "they get files" not in run["output"]
+
+
+@pytest.mark.parametrize(
+    "placed", [ENGINE, pytest.param(f"{ENGINE} learner_ranks=0", marks=pytest.mark.sweep)]
+)
+def test_tutored_model_guides_the_search(train, placed):
+    values = f"{TAUGHT} {placed} teaching.guided_steps=1 teaching.hindsight_episodes=20 max_turns=8"
+    words = world_model("priorzero", "recommended", values)
+    run = train(words, steps=[3], env="lamps:DarkLamps")
+    assert not run["faults"]
+    assert not run["failed"], run["output"]
+    _, teaching, guided = run["metrics"]
+    assert teaching["teaching/has_tutor"] == guided["teaching/guides"] == 1
+    assert teaching["train/llm_grad_norm"] > 0
 
 
 @pytest.mark.gpu

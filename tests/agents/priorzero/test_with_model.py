@@ -17,6 +17,7 @@ from pz_agents.planner.replay import Episode
 from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.priorzero.rows import make_conversation_rows
 from pz_agents.priorzero.text.fair_trial import FairTrial, put_repeats_last
+from pz_agents.priorzero.text.hindsight import find_labels
 from pz_agents.priorzero.text.phases import read_player
 from pz_agents.priorzero.text.shortening import find_revealing, select_best, shorten
 from pz_agents.training.configure.loading import build_settings
@@ -60,6 +61,11 @@ def test_shortening_keeps_needed_and_revealing_loops():
     revealing = find_revealing([walk(commands), walk(commands, "blue")])
     shorter = shorten(walk(commands), revealing, walk)
     assert shorter.commands == ["read", "bath", "wash", "hall", "leave"]
+
+
+def test_hindsight_labels_skip_detours():
+    episode = walk(["yard", "sing", "bath", "wash", "wash", "hall", "leave"])
+    assert find_labels(episode, walk) == ["bath", "bath", "bath", "wash", "hall", "hall", "leave"]
 
 
 def test_best_episodes_need_a_reward():
@@ -149,6 +155,7 @@ def test_preset_teaches_a_hub_model(given, is_taught):
         ({"envs": ["pz/NumberLine-v0"]}, "one game"),
         ({"warm_start": "none"}, "need both"),
         ({"teaching": {"fair_trial": False, "stop_early": True}}, "needs teaching.fair_trial"),
+        ({"teaching": {"optimizer": "muon"}}, "only an adapter"),
         ({"colocate_all": True}, "engines is 0"),
     ],
 )
