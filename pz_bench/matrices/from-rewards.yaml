@@ -180,7 +180,9 @@ rows:
         env_kwargs: {admissible_mode: experiments, simplifications: easy}
     algorithms: [priorzero, random]
     skip_adjust: true
-    train: {language: none, steps: 60, episodes_per_step: 20, warm_start: {steps: 57}}
+    # The engine is slow. Returns differ so much by task that a short run may see a false plateau.
+    train: {language: none, steps: 30, episodes_per_step: 30,
+            warm_start: {steps: 29, stop_early: false}}
   - <<: [*overlap, *experiments]
 adjust:
   - {row_label: SmolLM2 taught, agent_kwargs: {mode: zeroshot}}
