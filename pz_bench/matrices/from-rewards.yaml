@@ -1,18 +1,24 @@
-# Learning from rewards alone: no row has seen a demonstration. About four CPU-hours. One column:
+# Learning from rewards alone: no row has seen a demonstration. About five CPU-hours. One column:
 #   pz-bench run --matrix from-rewards -a priorzero,random -e pz/BabyAI-v0 --seeds 31
 # The rows of SmolLM2 download it (270 MB), and add about five CPU-hours. To leave them out:
 #   --set 'exclude=[{row_label: "SmolLM2*"}, {row_label: "*taught"}]'
-# It needs minigrid, ScienceWorld with Java, and: pz-envs data get alfworld webshop
+# It needs minigrid, ScienceWorld with Java, and: pz-envs data get alfworld alfred webshop
+# benchmarks/studies/restated_goals.py adds the rows "restated".
 name: from-rewards
 title: Learning from rewards alone
 question: What do the methods learn without a demonstration?
 answer: >-
-  PriorZero wins {priorzero @ ALFWorld unseen} % of ALFWorld's unseen games, and its warm start alone
-  {warm start alone @ ALFWorld unseen} %. In WebShop it wins {priorzero @ WebShop-1000} %, and
-  {priorzero @ WebShop-1000, new products} % with new products, where the shop's own rule wins
-  {WebShop's rule @ WebShop-1000, new products} %. In Sokoban it wins {priorzero @ Sokoban 6×6} %, and
-  {no search @ Sokoban 6×6} % without its search. In ScienceWorld it scores {priorzero @
-  ScienceWorld} %, and random play {random @ ScienceWorld} %.
+  PriorZero's warm start, a linear policy, wins {warm start alone @ ALFWorld unseen} % of ALFWorld's
+  unseen games with templated goals, and {warm start alone @ ALFWorld, human goals} % with human ones.
+  In WebShop it wins {warm start alone @ WebShop-1000} %, but {warm start alone @ WebShop-1000, new
+  products} % with new products, where a hand rule wins {WebShop's rule @ WebShop-1000, new
+  products} %. With commands for experiments and the simplifications "easy", PriorZero scores
+  {priorzero @ ScienceWorld, experiments} % in ScienceWorld, mostly partial credit. The search earns
+  points only in Sokoban: {priorzero @ Sokoban 6×6} % won, and {no search @ Sokoban 6×6} % without it.
+display_names:
+  priorzero: priorzero + warm start
+  "WebShop's rule": hand rule
+  ScienceWorld: ScienceWorld, short list
 by_success: [pz/WebShop-v0, pz/BabyAI-v0]
 tables:
   - title: Learning from rewards alone
@@ -21,8 +27,13 @@ tables:
            random]
     training: true
     column_notes:
-      ALFWorld unseen: 134 games, 50 turns. The published figures are of the seen games.
-      WebShop-1000: 500 test goals, 15 turns. Most of their products occur in training.
+      ALFWorld unseen: >-
+        134 games with templated goals, listed commands and 50 turns. The templates share the
+        commands' words. The published figures are of the seen games. GiGPO's prompt shows two past
+        turns, while the warm start counts over the whole episode.
+      WebShop-1000: >-
+        500 test goals, 15 turns. Most of their products occur in training, and the warm start's lead
+        over the hand rule is almost all memorised product ids. The hand rule is pz's webshop-rule.
       "WebShop-1000, new products": One goal for each of 137 products. Training has only the others.
       ScienceWorld: >-
         Two test variations of each of the 30 tasks, 30 turns. The short lists of commands have no
@@ -30,13 +41,27 @@ tables:
       Sokoban 6×6: 200 episodes in new rooms, one box, 15 turns.
       BabyAI: 180 missions of 18 levels, 20 turns.
     note: >-
-      Every row chooses among the listed commands. priorzero is the preset recommended without a
+      Every row chooses among the listed commands. PriorZero has the preset recommended, and no
       language model; its warm start and its world model of text are pz's additions to the paper.
       "no search" and "warm start alone" play the same run. The word-overlap rule is the warm start
       before it learns. Its features were designed on ALFWorld and WebShop, and the world model on
       Sokoban and other small games. ScienceWorld gets fewer episodes. So do DRRN and the paper's
       UniZero, in a size for CPUs; they were not tuned for these games. Ranks ignore the budgets.
+  - title: Human goals in ALFWorld
+    columns: ["ALFWorld, human goals"]
+    omit_rows: [no search]
+    note: >-
+      The same games and runs, with one goal for each game by ALFRED's crowd workers. Training saw
+      only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
+      the nearest instruction of training, by a pretrained encoder or by letter trigrams.
+  - title: Experiments in ScienceWorld
+    columns: ["ScienceWorld, experiments"]
+    training: true
+    note: >-
+      The same variations and turns, with admissible_mode=experiments and simplifications=easy.
+      Training draws all tasks equally. Published figures have other protocols.
   - title: The search in Sokoban
+    folded: true
     columns: [Sokoban 6×6]
     rows: [no search, "MCTS, 4", "MCTS, 16", "MCTS, 64", "MCTS, 256", one-step lookahead, "blind, 4",
            "blind, 16", "blind, 64", "blind, 256", best-first, latent model]
@@ -46,17 +71,23 @@ tables:
       model" has its own run, with UniZero's world model.
   - title: A pretrained model, taught without demonstrations
     columns: [ALFWorld unseen, WebShop-1000]
-    rows: ["SmolLM2's teacher", SmolLM2 taught, "SmolLM2 taught, with list", SmolLM2 untaught,
-           "SmolLM2 untaught, with list", random weights taught, SmolLM2 by GRPO]
+    rows: ["SmolLM2's teacher", "SmolLM2's run", SmolLM2 taught, "SmolLM2 taught, with list",
+           SmolLM2 untaught, "SmolLM2 untaught, with list", random weights taught, SmolLM2 by GRPO]
+    folded: true
     training: true
     note: >-
       SmolLM2-135M-Instruct plays alone, and sees no list of commands. "With list", and in GRPO, its
       reply is restricted to the list. Its teacher is priorzero without a language model, in the
-      same run. Five invalid or repeated commands in a row end an episode. In ALFWorld the taught
+      same run. "SmolLM2's run" is the player that this run has chosen.
+      Five invalid or repeated commands in a row end an episode. In ALFWorld the taught
       model and its teacher have three seeds; all else has one. WebShop and the rows untaught, random
       weights and GRPO play the first 50 tasks. Random weights are all trained, and pretrained ones
       through LoRA. In WebShop the model copies its teacher's listed search for the whole instruction.
 published:
+  - system: HiPER, Qwen2.5-7B
+    source: &hiper HiPER from the README of its code
+    scores: {ALFWorld unseen: 97.4, WebShop-1000: 83.3}
+  - {system: "HiPER, Qwen2.5-1.5B", source: *hiper, scores: {ALFWorld unseen: 95.3, WebShop-1000: 71.4}}
   - system: GiGPO, Qwen2.5-1.5B
     source: &gigpo >-
       GiGPO and GRPO from arXiv:2505.10978 (second-hand; a pretrained model trains for about 19,000
@@ -67,12 +98,22 @@ published:
     source: >-
       DRRN from arXiv:2203.07540 (second-hand; full lists of commands, and 100 turns)
     scores: {ScienceWorld: 17}
+  - system: SwiftSage, GPT-4
+    source: SwiftSage from arXiv:2305.17390 (second-hand; it also imitates the gold paths)
+    scores: {"ScienceWorld, experiments": 85}
+  - system: BEACON, Qwen2.5-7B
+    source: &beacon >-
+      BEACON, and GRPO in ScienceWorld, from the README of ZJU-REAL/BEACON (its code draws dev
+      variations of 29 tasks, most of them with two possible answers)
+    scores: {"ScienceWorld, experiments": 83.7}
+  - {system: "BEACON, Qwen2.5-1.5B", source: *beacon, scores: {"ScienceWorld, experiments": 58.9}}
+  - {system: "GRPO, Qwen2.5-1.5B", source: *beacon, scores: {"ScienceWorld, experiments": 31.7}}
 seeds: [31, 32, 33]
 controls: ["SmolLM2's teacher", "SmolLM2's run", "SmolLM2 taught, with list", SmolLM2 untaught,
            "SmolLM2 untaught, with list", random weights taught, SmolLM2 by GRPO,
            no search, warm start alone, word-overlap rule, "WebShop's rule", "MCTS, 4", "MCTS, 16",
            "MCTS, 64", "MCTS, 256", one-step lookahead, "blind, 4", "blind, 16", "blind, 64",
-           "blind, 256", best-first, latent model]
+           "blind, 256", best-first, latent model, restated by spelling]
 defaults:
   # Only the turn limit ends an episode.
   max_repeats: 50
