@@ -44,14 +44,14 @@ summaries:
     text:
       en: |
         **Warm start.** This linear policy, designed on ALFWorld, learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
-        templated goals, listed commands and 50 turns.
+        templated goals, listed commands and 50 turns. With human goals it wins {warm start alone @ ALFWorld, human goals} %.
 
         **Pretrained model.** [Taught by that policy](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % without the list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
 
         **Search.** Best-first search in pz's text world model wins {priorzero @ Sokoban 6×6} % of new one-box rooms in Sokoban, where it was tuned. The same run
         without search wins {no search @ Sokoban 6×6} %, and the paper's latent model {latent model @ Sokoban 6×6} %.
       zh: |
-        **热启动。** 这个线性策略是在 ALFWorld 上设计的，[只靠奖励](leaderboards/from-rewards.md)就能赢下其未见游戏的 {warm start alone @ ALFWorld unseen} %；条件是模板生成的目标、列出的命令和 50 个回合。
+        **热启动。** 这个线性策略是在 ALFWorld 上设计的，[只靠奖励](leaderboards/from-rewards.md)就能赢下其未见游戏的 {warm start alone @ ALFWorld unseen} %；条件是模板生成的目标、列出的命令和 50 个回合。换成人写的目标后，胜率为 {warm start alone @ ALFWorld, human goals} %。
 
         **预训练模型。** [经该策略教学](docs/guides/priorzero.md#teach-a-model-without-demonstrations)后，SmolLM2-135M 不看命令列表的胜率为 {SmolLM2 taught @ ALFWorld unseen} %；教学前为 {SmolLM2 untaught @ ALFWorld unseen} %。
 
