@@ -13,7 +13,7 @@ answer: >-
   In WebShop it wins {warm start alone @ WebShop-1000} %, but {warm start alone @ WebShop-1000, new
   products} % with new products, where a hand rule wins {WebShop's rule @ WebShop-1000, new
   products} %. With commands for experiments and the simplifications "easy", PriorZero scores
-  {priorzero @ ScienceWorld, experiments} % in ScienceWorld, mostly partial credit. The search earns
+  {priorzero @ ScienceWorld, experiments} % in ScienceWorld. The search earns
   points only in Sokoban: {priorzero @ Sokoban 6×6} % won, and {no search @ Sokoban 6×6} % without it.
 display_names:
   priorzero: priorzero + warm start
@@ -53,13 +53,16 @@ tables:
     note: >-
       The same games and runs, with one goal for each game by ALFRED's crowd workers. Training saw
       only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
-      the nearest instruction of training, by a pretrained encoder or by letter trigrams.
+      the nearest instruction of training, by a pretrained encoder or by letter trigrams. They have
+      no rank, since each seed's agent is given another run as its setting.
   - title: Experiments in ScienceWorld
     columns: ["ScienceWorld, experiments"]
     training: true
     note: >-
       The same variations and turns, with admissible_mode=experiments and simplifications=easy.
-      Training draws all tasks equally. Published figures have other protocols.
+      Training draws all tasks equally. The warm start plays alone in each seed. Over half of its
+      score is partial credit, and nearly all wins are in tasks that a guess can win. The manual's
+      page on ScienceWorld has them by group. Published figures have other protocols.
   - title: The search in Sokoban
     folded: true
     columns: [Sokoban 6×6]
@@ -85,7 +88,7 @@ tables:
       through LoRA. In WebShop the model copies its teacher's listed search for the whole instruction.
 published:
   - system: HiPER, Qwen2.5-7B
-    source: &hiper HiPER from the README of its code
+    source: &hiper HiPER from the README of its code (second-hand)
     scores: {ALFWorld unseen: 97.4, WebShop-1000: 83.3}
   - {system: "HiPER, Qwen2.5-1.5B", source: *hiper, scores: {ALFWorld unseen: 95.3, WebShop-1000: 71.4}}
   - system: GiGPO, Qwen2.5-1.5B

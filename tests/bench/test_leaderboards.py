@@ -84,6 +84,19 @@ def test_no_published_file_is_above_5_megabytes():
     assert [path.name for path in LEADERBOARDS.rglob("*") if path.stat().st_size > 5e6] == []
 
 
+def test_from_rewards_keeps_no_human_goal(tmp_path):
+    unpack(LEADERBOARDS / "from-rewards.tar.xz", tmp_path)
+    cells = store.read_suite(tmp_path, "from-rewards").cells
+    human = [cell.id for cell in cells if cell.spec.env_kwargs.get("goals") == "human"]
+    episodes = [episode for name in human for episode in store.read_episodes(tmp_path / name)]
+    assert {(episode.scores_only, episode.instruction) for episode in episodes} == {(True, "")}
+
+
+def test_science_groups_match_the_store():
+    script = runpy.run_path(str(ROOT / "benchmarks" / "studies" / "science_groups.py"))
+    assert script["build_table"]() in (ROOT / "docs" / "envs" / "adventures.md").read_text("utf-8")
+
+
 def csv_values(text):
     lines = csv.DictReader(io.StringIO(text))
     return {(line["label"], line["environment"]): line["value"] for line in lines}
