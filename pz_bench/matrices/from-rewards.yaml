@@ -54,7 +54,8 @@ tables:
       The same games and runs, with one goal for each game by ALFRED's crowd workers. Training saw
       only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
       the nearest instruction of training, by a pretrained encoder or by letter trigrams. They have
-      no rank, since each seed's agent is given another run as its setting.
+      no rank, since each seed's agent is given another run as its setting. SmolLM2 plays the first
+      50 games, and sees no list.
   - title: Experiments in ScienceWorld
     columns: ["ScienceWorld, experiments"]
     training: true
@@ -82,9 +83,9 @@ tables:
       SmolLM2-135M-Instruct plays alone, and sees no list of commands. "With list", and in GRPO, its
       reply is restricted to the list. Its teacher is priorzero without a language model, in the
       same run. "SmolLM2's run" is the player that this run has chosen.
-      Five invalid or repeated commands in a row end an episode. In ALFWorld the taught
-      model and its teacher have three seeds; all else has one. WebShop and the rows untaught, random
-      weights and GRPO play the first 50 tasks. Random weights are all trained, and pretrained ones
+      Five invalid or repeated commands in a row end an episode. WebShop and the rows untaught, random
+      weights and GRPO play the first 50 tasks. Cells of pz 0.9.0 were taught without a tutor.
+      Random weights are all trained, and pretrained ones
       through LoRA. In WebShop the model copies its teacher's listed search for the whole instruction.
 published:
   - system: HiPER, Qwen2.5-7B
@@ -208,12 +209,13 @@ rows:
   # The runs above, which have seen only templates, play the human goals.
   - <<: [*methods, *alfworld]
     algorithms: [priorzero]
-    tests: &human_test
-      - label: ALFWorld, human goals
+    tests:
+      - &human_test
+        label: ALFWorld, human goals
         environments: [pz/ALFWorld-v0]
         env_kwargs: &human {split: valid_unseen, goals: human}
         episodes: 134
-  - {<<: [*smol, *alfworld], seeds: [31], tests: *human_test}
+  - {<<: [*smol, *alfworld], seeds: [31], tests: [{<<: *human_test, episodes: 50}]}
   - <<: [&human_goals {column_label: "ALFWorld, human goals", env_kwargs: *human}, *overlap, *alfworld]
   - {<<: [*human_goals, *methods, *alfworld], algorithms: [random]}
   - <<:
