@@ -84,7 +84,8 @@ tables:
       reply is restricted to the list. Its teacher is priorzero without a language model, in the
       same run. "SmolLM2's run" is the player that this run has chosen.
       Five invalid or repeated commands in a row end an episode. WebShop and the rows untaught, random
-      weights and GRPO play the first 50 tasks. Cells of pz 0.9.0 were taught without a tutor.
+      weights and GRPO play the first 50 tasks. The published cells have one seed; of these, WebShop
+      and the random weights were taught without a tutor.
       Random weights are all trained, and pretrained ones
       through LoRA. In WebShop the model copies its teacher's listed search for the whole instruction.
 published:
