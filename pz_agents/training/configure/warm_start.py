@@ -24,10 +24,12 @@ from pz_agents.training.configure.presets import (
 )
 
 _SMALL_MODEL_RATE = 5e-4
-"""Tuned with SmolLM2-135M on ALFWorld's seen games, as are the next two."""
+"""Tuned with SmolLM2-135M on ALFWorld's seen games, as is the next."""
 
 _SMALL_ADAPTER_RATE = 1e-3
+
 _MUON_RATE = 2.5e-3
+"""Tried with SmolLM2-135M in ALFWorld, and not tuned."""
 
 
 def plan_warm_start(given: Mapping[str, Any], trainer: str, model: str | None) -> Iterator[Source]:

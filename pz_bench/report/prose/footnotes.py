@@ -115,7 +115,7 @@ def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:
 
 
 def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool = True) -> list[str]:
-    """Return what a reader must know of these columns, and of the ``details`` beside scores."""
+    """Return the legend's sentences on these columns, and on the ``details`` beside scores."""
     shown = [score for column in columns for _, score in board.results(column)]
     is_trained_on = any(score.on_training_data for score in shown)
     trained_on = f"{TRAINED_ON.capitalize()}: scored on tasks that were trained on."
