@@ -29,7 +29,7 @@ class UpdaterState:
 
     module: Any
     trains_adapter: bool
-    optimizer: torch.optim.Optimizer
+    optimizer: torch.optim.AdamW
     schedule: Schedule
     team: RankTeam | None
 
@@ -42,7 +42,7 @@ class UpdaterState:
         """Go on from ``state()`` and the optimizer's ``state_dict()``."""
         self.load_counters(state)
         # How AdamW computes belongs to this device, and the checkpoint may be from another.
-        own = {"fused": self.optimizer.defaults.get("fused")}
+        own = {"fused": self.optimizer.defaults["fused"]}
         groups = [group | own for group in optimizer["param_groups"]]
         self.optimizer.load_state_dict({**optimizer, "param_groups": groups})
 
@@ -134,8 +134,7 @@ class UpdaterState:
         for names in self._packet_names():
             yield "weights", {name: saved["trained"][name] for name in names}
             for kind in KINDS[1:]:
-                held = (name for name in names if kind in moments.get(name, ()))
-                yield kind, {name: moments[name][kind] for name in held}
+                yield kind, {name: moments[name][kind] for name in names if name in moments}
 
     def _packet_names(self) -> list[list[str]]:
         """Return the names of the trained weights, as many together as travel together."""

@@ -21,7 +21,7 @@ _LATER = {
     "language": ("propose", "proposals", "keep_replies", "template"),
     "language_learner": ("linear_decay", "trained_layers"),
     "warm_start": ("random_play", "adaptive_stop"),
-    "teaching": ("fair_trial", "stop_early", "hindsight_episodes", "optimizer"),
+    "teaching": ("fair_trial", "stop_early", "hindsight_episodes"),
     "tuning": ("recurring_states", "seek_wins", "vary_arguments"),
     "frontier": (
         "grow_to",

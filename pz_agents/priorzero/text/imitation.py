@@ -22,7 +22,6 @@ import torch
 from pz_agents.acting.root_prior import GameKind
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.cluster.pooled_model import PooledModel
-from pz_agents.learner.muon import Muon
 from pz_agents.models import load_model
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.policy_records.play import read_play_record, record_of_settings, write_play_record
@@ -116,11 +115,7 @@ def make_learners(
     # The cross-entropy of given tokens is their policy gradient with the advantage 1.
     loss = {"sft_weight": 0.0, "rft_weight": options.sft_weight, "rft": "reinforce"}
     options, training = options.model_copy(update=loss), settings.training()
-    learner = LanguageLearner(model, options, seed=settings.seed, training=training, shards=shards)
-    if settings.teaching.optimizer == "muon":
-        matrices = (weight for weight in learner.module.parameters() if weight.requires_grad)
-        learner.optimizer = Muon(matrices, options.learning_rate, options.weight_decay)
-    return [learner]
+    return [LanguageLearner(model, options, seed=settings.seed, training=training, shards=shards)]
 
 
 def write_random_model(spec: str, target: Path, seed: int) -> None:

@@ -243,8 +243,6 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
             raise ConfigError(
                 "a warm start teaches by SFT. Set language_learner.sft_weight above 0"
             )
-        elif self.teaching.optimizer == "muon" and not self.training().lora_rank:
-            raise ConfigError("Muon trains only an adapter. Set language_learner.lora_rank=16")
         elif self.teaching.random_weights and (self.teaching.trial or not self.trains_language):
             raise ConfigError(
                 "`teaching.random_weights` needs a `language_learner` and teaching.trial=false"

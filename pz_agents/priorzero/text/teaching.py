@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
-from typing import Literal, Self
+from typing import Self
 
 import numpy as np
 from pydantic import Field, field_validator, model_validator
@@ -82,9 +82,6 @@ class TeachingPhases(Settings):
     hindsight_episodes: int = Field(default=0, ge=0)
     """Episodes in each of the three rounds that fit a tutor to hindsight labels; 0: no tutor.
     The model learns a tutor's probabilities, in episodes with mistakes."""
-
-    optimizer: Literal["adamw", "muon"] = "adamw"
-    """The model's optimizer: `adamw` or, for an adapter, `muon`."""
 
     trial: bool = True
     """Whether the model first plays a few training tasks, and is taught only if it plays worse."""

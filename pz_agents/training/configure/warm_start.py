@@ -28,9 +28,6 @@ _SMALL_MODEL_RATE = 5e-4
 
 _SMALL_ADAPTER_RATE = 1e-3
 
-_MUON_RATE = 2.5e-3
-"""Tried with SmolLM2-135M in ALFWorld, and not tuned."""
-
 
 def plan_warm_start(given: Mapping[str, Any], trainer: str, model: str | None) -> Iterator[Source]:
     """Yield the settings of a run with a warm start, which teaches ``model`` if there is one."""
@@ -79,27 +76,15 @@ def _plan_teaching(given: Mapping[str, Any], model: str, steps_before: int) -> I
         yield Source(served.origin, {"language": served.values["language"]})
     if is_trained:
         yield read_case("taught_model", TEXT_PRIORZERO, given)
-        yield explain("the model's size", _choose_optimizer(model, learner, phases))
-
-
-def _choose_optimizer(
-    model: str, learner: Mapping[str, Any], phases: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Return the adapter's rank, the optimizer and its rate, to fit those that are given."""
-    # On a CPU an adapter learns as much from a token as all weights do, in less time.
-    has_adapter = is_large(model) and not (
-        phases.get("random_weights") or learner.get("trained_layers")
-    )
-    rank = learner.get("lora_rank", ADAPTER_RANK if has_adapter else 0)
-    rate = imitation_rate(model, adapter=bool(rank))
-    is_tuned = rank and rate is None and "learning_rate" not in learner
-    optimizer = phases.get("optimizer", "muon" if is_tuned else "adamw")
-    adapter_rate = _MUON_RATE if optimizer == "muon" else _SMALL_ADAPTER_RATE
-    rate = rate or (adapter_rate if rank else _SMALL_MODEL_RATE)
-    return {
-        "language_learner": {"lora_rank": rank, "learning_rate": rate},
-        "teaching": {"optimizer": optimizer},
-    }
+        # On a CPU an adapter learns as much from a token as all weights do, in less time.
+        has_adapter = is_large(model) and not (
+            phases.get("random_weights") or learner.get("trained_layers")
+        )
+        rank = learner.get("lora_rank", ADAPTER_RANK if has_adapter else 0)
+        rate = _SMALL_ADAPTER_RATE if rank else _SMALL_MODEL_RATE
+        rate = imitation_rate(model, adapter=bool(rank)) or rate
+        values = {"lora_rank": rank, "learning_rate": rate}
+        yield explain("the model's size", {"language_learner": values})
 
 
 def _has_gpu(given: Mapping[str, Any]) -> bool:

@@ -108,5 +108,4 @@ def test_ranks_learn_like_one_process(tmp_path):
         )
         train(settings, tmp_path / str(ranks))
         losses.append(read_metrics(tmp_path / f"{ranks}/metrics.jsonl")[-1]["train/llm_sft_loss"])
-    assert settings.teaching.optimizer == "muon"
     assert losses[1] == pytest.approx(losses[0], rel=1e-3)

@@ -155,7 +155,6 @@ def test_preset_teaches_a_hub_model(given, is_taught):
         ({"envs": ["pz/NumberLine-v0"]}, "one game"),
         ({"warm_start": "none"}, "need both"),
         ({"teaching": {"fair_trial": False, "stop_early": True}}, "needs teaching.fair_trial"),
-        ({"teaching": {"optimizer": "muon"}}, "only an adapter"),
         ({"colocate_all": True}, "engines is 0"),
     ],
 )
