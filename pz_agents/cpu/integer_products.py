@@ -113,6 +113,37 @@ class VocabularyHead(LinearWithGradient):
         )
 
 
+class FrozenLinear:
+    """``LinearWithGradient``, or ``VocabularyHead``, of frozen weights that are rounded once."""
+
+    def __init__(self, weight: torch.Tensor, bias: torch.Tensor | None, *, is_head: bool) -> None:
+        self.forward = IntegerLinear(weight, bias)
+        self._transposed = weight if is_head else _pack_columns(to_array(weight))
+        self._inputs = weight.shape[1]
+
+    def __call__(self, rows: torch.Tensor) -> torch.Tensor:
+        """Return [M, O] of float32 rows [M, I], with the gradient of the rows."""
+        out: torch.Tensor = _FrozenProduct.apply(rows, self)  # type: ignore[no-untyped-call]
+        return out
+
+    def backward(self, gradient: torch.Tensor) -> torch.Tensor:
+        """Return the rows' gradient [M, I] from that of the result [M, O]."""
+        if isinstance(self._transposed, torch.Tensor):
+            return gradient @ self._transposed
+        return _multiply(_round_rows(to_array(gradient), 1), self._transposed, self._inputs)
+
+
+class _FrozenProduct(torch.autograd.Function):
+    @staticmethod
+    def forward(context: Any, rows: torch.Tensor, layer: FrozenLinear) -> torch.Tensor:
+        context.layer = layer
+        return layer.forward(rows)
+
+    @staticmethod
+    def backward(context: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, None]:
+        return context.layer.backward(gradient), None
+
+
 def to_array(tensor: torch.Tensor) -> Singles:
     """Return a tensor's numbers as a contiguous array."""
     return np.ascontiguousarray(tensor.detach().numpy())

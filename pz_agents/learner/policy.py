@@ -14,8 +14,8 @@ import copy
 import io
 import json
 import math
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -50,7 +50,7 @@ from pz_agents.learner.memory import advice, longest_row
 from pz_agents.learner.shared_prefixes import trie_batches, trie_pays, trie_shares, trie_size
 from pz_agents.learner.updater import Updater, freeze_below
 from pz_agents.learner.whole_choice import count_nodes, whole_log_probs
-from pz_agents.models._cpu import rounding_gap
+from pz_agents.models._cpu import MOST_ROUNDED_WEIGHTS, rounding_gap
 from pz_agents.models._cpu.packed import packs
 from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.models._trie_scores import EXACT, Arithmetic, text_states
@@ -563,6 +563,17 @@ class PolicyUpdater(RowUpdater):
         self.reference: Any = reference
         self.kl_weight = settings.kl_reward
         self.kl_metrics: dict[str, float] = {}
+
+    @contextmanager
+    def keep_rounded_weights(self) -> Iterator[None]:
+        """On a CPU, round a small model's frozen weights once for all updates of the block."""
+        before = self._arithmetic
+        if sum(weight.numel() for weight in self.module.parameters()) <= MOST_ROUNDED_WEIGHTS:
+            self._arithmetic = before._replace(rounded={})
+        try:
+            yield
+        finally:
+            self._arithmetic = before
 
     def length(self, row: TrainRow) -> int:
         """Return the row's tokens, and those of the commands that it chose among whole."""

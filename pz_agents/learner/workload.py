@@ -34,6 +34,7 @@ class Workload(NamedTuple):
     slots: the episodes whose prompts a prior keeps in its prefix cache; 0: it is no prior.
     reads_states: the run's process reads every state itself, also beside engines.
     tokens: what a prior is assumed to get through; None: it is no prior.
+    keeps_rounded: its learner uses ``keep_rounded_weights``.
     """
 
     training: TrainSettings
@@ -45,6 +46,7 @@ class Workload(NamedTuple):
     slots: int = 0
     reads_states: bool = False
     tokens: RunTokens | None = None
+    keeps_rounded: bool = False
 
 
 def find_workload(settings: Any) -> Workload | None:

@@ -42,11 +42,13 @@ class Arithmetic(NamedTuple):
     autocast: the type of matrix products; None: that of the weights.
     integers: pz's CPU kernels may multiply in 16-bit integers, where their sampler does.
     sharded: the weights are spread over ranks, which must all make exactly one pass.
+    rounded: keeps the frozen layers in integers between passes; see ``CompiledPass``.
     """
 
     autocast: torch.dtype | None = None
     integers: bool = False
     sharded: bool = False
+    rounded: dict[Any, Any] | None = None
 
     def products(self, device: torch.device) -> torch.autocast:
         """Return the context in which the network and its head run."""
@@ -159,7 +161,7 @@ def read_trie(
     if _cpu.compiles(network):
         from pz_agents.models._cpu.learning import CompiledPass
 
-        compiled = CompiledPass(network, integers=arithmetic.integers)
+        compiled = CompiledPass(network, integers=arithmetic.integers, rounded=arithmetic.rounded)
         with arithmetic.products(device):
             states, head = compiled.states(trie, wanted), compiled.logits
         return states, partial(_apply_head, head, arithmetic)

@@ -37,6 +37,9 @@ INTEGER_GAP = 0.25
 MOST_WEIGHTS = 2 * 10**9
 """Larger networks are left to transformers, because the sampler keeps a copy of the weights."""
 
+MOST_ROUNDED_WEIGHTS = 4 * 10**8
+"""Up to this size, a learner may keep its frozen weights in integers too, at 4 bytes each."""
+
 REJOINED_WIDTH = 512
 """From this width on, the learner keeps no copies of joined projections for the backward pass."""
 

@@ -18,7 +18,12 @@ from torch import Tensor
 from torch.autograd.graph import saved_tensors_hooks
 from torch.nn.functional import linear, silu
 
-from pz_agents.cpu.integer_products import LinearWithGradient, VocabularyHead, to_array
+from pz_agents.cpu.integer_products import (
+    FrozenLinear,
+    LinearWithGradient,
+    VocabularyHead,
+    to_array,
+)
 from pz_agents.cpu.vectors import LANES
 from pz_agents.models._cpu import (
     REJOINED_WIDTH,
@@ -41,10 +46,13 @@ class CompiledPass:
     Args:
         network: with or without an adapter.
         integers: multiply in 16-bit integers if the sampler does.
+        rounded: keeps the frozen layers in these integers between passes; None: nothing is kept.
     """
 
-    def __init__(self, network: Any, *, integers: bool) -> None:
-        self._network = network
+    def __init__(
+        self, network: Any, *, integers: bool, rounded: dict[Any, FrozenLinear] | None = None
+    ) -> None:
+        self._network, self._rounded = network, rounded
         self._integers = integers and uses_integers(network)
 
     def states(self, trie: Trie, wanted: Integers) -> Tensor:
@@ -78,20 +86,7 @@ class CompiledPass:
 
     def _project(self, rows: Tensor, *layers: Any) -> Tensor:
         """Return the outputs of linear layers side by side; they all have a bias, or none has."""
-        weight = torch.cat([layer.weight for layer in layers]) if layers[1:] else layers[0].weight
-        bias = None if layers[0].bias is None else torch.cat([layer.bias for layer in layers])
-        is_cast, width = torch.is_autocast_enabled("cpu"), self._network.config.hidden_size
-        out: Tensor
-        with _rejoin(weight, layers) if layers[1:] and width >= REJOINED_WIDTH else nullcontext():
-            if self._integers and not is_cast:
-                is_head = layers[0] is self._network.lm_head
-                product = VocabularyHead if is_head else LinearWithGradient
-                out = product.apply(rows, weight, bias)  # type: ignore[no-untyped-call]
-            elif is_cast or width >= _WIDE:
-                out = linear(rows, weight, bias)
-            else:
-                out = _Product.apply(rows, weight)  # type: ignore[no-untyped-call]
-                out = out if bias is None else out + bias
+        out = self._multiply_weights(rows, layers)
         factors = [*map(low_rank_factors, layers)]
         if not any(factors):
             return out
@@ -102,6 +97,38 @@ class CompiledPass:
             for pair, layer in zip(factors, layers, strict=True)
         ]
         return torch.addmm(out, linear(rows, torch.cat(downs)), torch.block_diag(*ups).T)  # type: ignore[no-untyped-call]
+
+    def _multiply_weights(self, rows: Tensor, layers: tuple[Any, ...]) -> Tensor:
+        """Return the layers' outputs without their adapters."""
+        is_cast, width = torch.is_autocast_enabled("cpu"), self._network.config.hidden_size
+        in_integers, is_head = self._integers and not is_cast, layers[0] is self._network.lm_head
+        if in_integers and self._rounded is not None and all(map(_is_frozen, layers)):
+            if layers not in self._rounded:
+                self._rounded[layers] = FrozenLinear(*_join(layers), is_head=is_head)
+            return self._rounded[layers](rows)
+        weight, bias = _join(layers)
+        out: Tensor
+        with _rejoin(weight, layers) if layers[1:] and width >= REJOINED_WIDTH else nullcontext():
+            if in_integers:
+                product = VocabularyHead if is_head else LinearWithGradient
+                out = product.apply(rows, weight, bias)  # type: ignore[no-untyped-call]
+            elif is_cast or width >= _WIDE:
+                out = linear(rows, weight, bias)
+            else:
+                out = _Product.apply(rows, weight)  # type: ignore[no-untyped-call]
+                out = out if bias is None else out + bias
+        return out
+
+
+def _is_frozen(layer: Any) -> bool:
+    return not (layer.weight.requires_grad or (layer.bias is not None and layer.bias.requires_grad))
+
+
+def _join(layers: Sequence[Any]) -> tuple[Tensor, Tensor | None]:
+    """Return the weight and the bias of linear layers side by side."""
+    weight = torch.cat([layer.weight for layer in layers]) if layers[1:] else layers[0].weight
+    bias = None if layers[0].bias is None else torch.cat([layer.bias for layer in layers])
+    return weight, bias
 
 
 def _rejoin(joined: Tensor, layers: Sequence[Any]) -> saved_tensors_hooks:

@@ -77,7 +77,7 @@ class ImitationTrainer(UpdatedPriorTrainer):
         """Take a step's updates at a share of the learning rate, and publish the weights."""
         self._learner.schedule.scale = rate_share
         minibatches = np.array_split(np.arange(len(rows)), min(self._updates, len(rows)))
-        with self._updating():
+        with self._updating(), self._learner.keep_rounded_weights():
             metrics = self._learner.learn_rows(rows, minibatches)
             if self.engines:
                 self._probe = EngineProbe(self._learner, rows[-1].ids, self.settings.engines)

@@ -179,6 +179,7 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
             names=PriorZeroSettings.learner_names,
             slots=min(self.slots, self.teaching.guided_episodes),
             tokens=self.estimate_tokens(),
+            keeps_rounded=True,
         )
 
     @property

@@ -15,6 +15,7 @@ from pz_agents.models._trie_scores import Arithmetic, text_states
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights import mapped
+from pz_agents.models.weights.adapters import add_adapter
 from pz_agents.training.settings import TrainSettings
 
 
@@ -96,6 +97,27 @@ def test_weights_that_are_joined_again_give_the_same_gradient(integers, monkeypa
     expected = gradients()
     monkeypatch.setattr("pz_agents.models._cpu.learning.REJOINED_WIDTH", 0)
     torch.testing.assert_close(gradients(), expected, atol=0, rtol=0)
+
+
+@pytest.mark.parametrize("architecture", ["llama", "qwen2"])
+def test_kept_rounded_weights_give_the_same_gradient(architecture, monkeypatch):
+    monkeypatch.setattr("pz_agents.models._cpu.INTEGER_WIDTH", 0)
+    monkeypatch.setattr("pz_agents.models._cpu.has_fast_integers", lambda: True)
+    network, ids, rounded = wide_network(architecture), torch.arange(9)[None], {}
+    add_adapter(network, 2, seed=0)
+    network.model.layers[1].mlp.up_proj.weight.requires_grad_(True)
+    trained = [weight for weight in network.parameters() if weight.requires_grad]
+
+    def gradients(rounded):
+        states, head = text_states(network, ids > 3, ids, Arithmetic(None, True, rounded=rounded))
+        return torch.autograd.grad(head(states).square().sum(), trained)
+
+    for _ in range(2):
+        expected = gradients(None)
+        torch.testing.assert_close(gradients(rounded), expected, atol=0, rtol=0)
+        for weight, gradient in zip(trained, expected, strict=True):
+            weight.data -= 0.01 * gradient
+    assert len(rounded) == 8  # four products a layer and the head, less the trained one
 
 
 def test_weights_that_are_overwritten_in_place_are_not_played_unasked(tmp_path, monkeypatch):
