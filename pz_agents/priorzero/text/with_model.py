@@ -133,7 +133,7 @@ class TaughtPlannerTrainer(WarmPlannerTrainer):
         with contextlib.suppress(WrongModelError):  # it has no plan
             seconds = estimate_run(plan_memory(settings, Machine.here()))
             if seconds >= 60:
-                text += f", and then needs roughly {format_seconds(seconds)}"
+                text += f", and then needs up to about {format_seconds(seconds)}"
         return text
 
     @staticmethod

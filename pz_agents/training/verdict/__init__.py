@@ -173,7 +173,7 @@ class Verdict:
         notes: what limits the figures, and what to try next.
         model_alone: where a language model guides a search, its play without the search, under
             "before" and "after" training. In these comparisons, ``before`` is the model alone and
-            ``after`` is the trained search.
+            ``after`` is the whole agent.
         warm_start: likewise for the trained warm start alone, in a run that has one.
     """
 
@@ -222,12 +222,12 @@ class Verdict:
             ]
             for when, comparisons in self.model_alone.items():
                 lines += [
-                    _describe_alone(f"model alone, {when:<7}", "the trained search", alone)
+                    _describe_alone(f"model alone, {when:<7}", alone)
                     for alone in comparisons
                     if alone.env == comparison.env
                 ]
             lines += [
-                _describe_alone("warm start alone  ", "the whole agent", alone)
+                _describe_alone("warm start alone  ", alone)
                 for alone in self.warm_start
                 if alone.env == comparison.env
             ]
@@ -379,14 +379,14 @@ def solves(player: Mapping[str, Estimate]) -> bool:
     return "reward" not in player and "success" in player and player["success"].mean >= _SOLVED
 
 
-def _describe_alone(label: str, whole: str, comparison: Comparison) -> str:
-    """Return the line of a prior without its search, with the lead of the ``whole`` agent."""
+def _describe_alone(label: str, comparison: Comparison) -> str:
+    """Return the line of a prior without its search, with the lead of the whole agent."""
     measure = comparison.measure
     alone = comparison.before[measure]
     gain = comparison.after[measure].mean - alone.mean
     amount = f"{100 * gain:+z.1f} %" if measure in SHARES else f"{gain:+z.3g}"
     return (
-        f"  {label}{_format(measure, alone):<26}  {whole}: {amount}"
+        f"  {label}{_format(measure, alone):<26}  the whole agent: {amount}"
         f" ({'clear' if comparison.over_start else 'not clear'})"
     )
 

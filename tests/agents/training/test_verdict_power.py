@@ -124,6 +124,6 @@ def test_verdict_shows_the_model_alone(tmp_path, monkeypatch):
     settings = settings_of(values | {"agent": f"{tmp_path}/mine.py:Learning"})
     verdict = train(settings, tmp_path / "run").verdict
     before, after = (line for line in str(verdict).splitlines() if "model alone" in line)
-    assert before.endswith("the trained search: +100.0 % (clear)")
-    assert after.endswith("the trained search: +0.0 % (not clear)")
+    assert before.endswith("the whole agent: +100.0 % (clear)")
+    assert after.endswith("the whole agent: +0.0 % (not clear)")
     assert verdict.metrics()["verdict/model_after_success"] == 1
