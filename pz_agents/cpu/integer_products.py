@@ -40,7 +40,8 @@ _LENGTH = 32_767
 _SHORTEST = 1e-15  # the squares of shorter vectors underflow
 _PANEL = 16
 _LANES = 16 if "+avx512bw" in FEATURES else 8  # sums in a register
-_TILE = _LANES // 2  # rows whose sums with a panel fit into the registers
+_TILE = _LANES // 2  # rows whose sums with a group of panels fit into the registers
+_GROUP = 3 if _LANES == _PANEL else 1  # AVX-512 has twice as many registers
 _SMALL_TILE = 4
 _BLOCK = 64  # rows that stay in the cache while all panels pass
 _PACKED = 128  # rows of a weight that stay in the cache while they are rounded and tiled
@@ -247,22 +248,28 @@ def _multiply_tiles(
 ) -> Singles:
     out = np.empty((len(rows), len(scales)), np.float32)
     arrays = rows, row_scales, panels, scales, bias, out
+    grouped = len(panels) - len(panels) % _GROUP
     for block in range(0, len(rows), _BLOCK):
         end = min(block + _BLOCK, len(rows))
         rest, last = end - end % _TILE, end - end % _SMALL_TILE
-        for panel in range(len(panels)):
+        for panel in range(0, grouped, _GROUP):
             for row in range(block, rest, _TILE):
-                _fill_tile(arrays, row, panel, _TILE)
+                _fill_tile(arrays, row, panel, _TILE, _GROUP)
             for row in range(rest, last, _SMALL_TILE):
-                _fill_tile(arrays, row, panel, _SMALL_TILE)
+                _fill_tile(arrays, row, panel, _SMALL_TILE, _GROUP)
             for row in range(last, end):
-                _fill_tile(arrays, row, panel, 1)
+                _fill_tile(arrays, row, panel, 1, _GROUP)
+        for panel in range(grouped, len(panels)):
+            for row in range(block, last, _SMALL_TILE):
+                _fill_tile(arrays, row, panel, _SMALL_TILE, 1)
+            for row in range(last, end):
+                _fill_tile(arrays, row, panel, 1, 1)
     return out
 
 
 @numba.extending.intrinsic(prefer_literal=True)  # type: ignore[untyped-decorator]
-def _fill_tile(_: Any, arrays: Any, row: Any, panel: Any, height: Any) -> Any:
-    """Write the results of ``height`` rows, from ``row`` on, with one panel.
+def _fill_tile(_: Any, arrays: Any, row: Any, panel: Any, height: Any, width: Any) -> Any:
+    """Write the results of ``height`` rows, from ``row`` on, with ``width`` panels.
 
     Numba does not keep such a tile in registers, so the loop is written in LLVM's vectors. They
     compile for any CPU; on x86, multiplying pairs and adding them is one instruction, ``pmaddwd``.
@@ -308,16 +315,22 @@ def _fill_tile(_: Any, arrays: Any, row: Any, panel: Any, height: Any) -> Any:
         tile = [
             (number, lane, tools.alloca_once_value(builder, integers(None)))
             for number in rows
-            for lane in range(0, _PANEL, _LANES)
+            for lane in range(0, width.literal_value * _PANEL, _LANES)
         ]
         for number in rows:  # the results go to lines that lie far apart
             fetch(out, builder.add(builder.mul(number, scales.nitems), column), _PANEL // 2)
         with tools.for_range(builder, length) as loop:
             start = builder.add(builder.mul(column, length), builder.mul(loop.index, int64(_PANEL)))
-            fetch(right, start, _AHEAD)
+            starts = [
+                builder.add(start, builder.mul(length, int64(_PANEL * number)))
+                for number in range(width.literal_value)
+            ]
+            for offset in starts:
+                fetch(right, offset, _AHEAD)
             for number, lane, total in tile:
                 pairs = repeat(left, builder.add(builder.mul(number, length), loop.index))
-                products = builder.mul(widen(pairs), widen(load(right, start, lane)))
+                weights = load(right, starts[lane // _PANEL], lane % _PANEL)
+                products = builder.mul(widen(pairs), widen(weights))
                 even, odd = (pick(products, range(first, 2 * _LANES, 2)) for first in (0, 1))
                 builder.store(builder.add(builder.load(total), builder.add(even, odd)), total)
         for number, lane, total in tile:
@@ -329,4 +342,4 @@ def _fill_tile(_: Any, arrays: Any, row: Any, panel: Any, height: Any) -> Any:
             builder.store(result, address(out, start, lane), align=4)
         return context.get_dummy_value()
 
-    return numba.void(arrays, row, panel, height), generate
+    return numba.void(arrays, row, panel, height, width), generate
