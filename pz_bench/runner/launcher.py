@@ -29,6 +29,7 @@ from pz_envs.process import Child
 _MESSAGE_SECONDS = 30.0
 _WITH_TORCH, _WITHOUT_TORCH = "pz with torch", "pz"
 _OWN_RECIPES = frozenset(PREFIX + name for name in BUILT_IN)
+_OWN_ENVS = ("pz/", "pz_bench.word_games:")
 _MOST_CELLS = 32
 """Cells that one process measures, which bounds what its caches hold."""
 
@@ -58,7 +59,7 @@ def _group_of(job: Job) -> str:
     if spec.protocol and (spec.model or "").startswith("openai:"):  # hundreds of short cells
         texts -= {spec.model}
     is_plain = not any(":" in text for text in texts)
-    is_own = spec.env.startswith("pz/") and job.parts["agent"] is None and is_plain
+    is_own = spec.env.startswith(_OWN_ENVS) and job.parts["agent"] is None and is_plain
     is_own &= job.outline is None
     is_local = not job.need.gpus and not spec.train.keys() & {"runtime", "workers"}
     if not (is_own and is_local):
