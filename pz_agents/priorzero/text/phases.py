@@ -378,7 +378,8 @@ class Teaching:
             return False
         leads = find_leads(state.outcomes)
         lost = sum(not outcome.won for outcome in state.outcomes.prior.values())
-        is_hopeless = bool(leads) and (is_behind(leads) or lost <= _FEW_LOST)
+        # Without a fair trial, the search with the model takes one step in any case.
+        is_hopeless = bool(leads or state.seeds) and (is_behind(leads) or lost <= _FEW_LOST)
         return is_hopeless or state.done >= state.began + self.settings.teaching.guided_steps
 
     def play_model_alone(self, numbers: Sequence[int]) -> list[Trajectory]:

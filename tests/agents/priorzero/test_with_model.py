@@ -198,7 +198,9 @@ def test_frozen_model_gets_ties_on_known_words(tmp_path, env, is_fair, player):
 def test_teaching_ends_once_the_model_has_caught_up(tmp_path):
     phases = {"steps": 16, "tokens_per_step": 1000, "stop_early": True}
     train(taught(steps=25, stop_early=True, warm_start={"steps": 8}, teaching=phases), tmp_path)
-    assert sum("teaching/tokens" in line for line in read_metrics(tmp_path / "metrics.jsonl")) < 16
+    lines = read_metrics(tmp_path / "metrics.jsonl")
+    assert sum("teaching/tokens" in line for line in lines) < 16
+    assert "teaching/guides" not in lines[-1]  # no search can lead a flawless player
     assert count_wins(tmp_path, mode="llm") == 12
 
 
