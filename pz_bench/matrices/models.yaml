@@ -51,7 +51,7 @@ tables:
            priorzero · random weights, taught model · random weights]
     note: >-
       A run chooses its agent on training tasks. Here its taught model and its teacher also play
-      alone. The random weights are those of a 135M network, taught for at most three steps.
+      alone. The random weights are those of a 135M network, taught for two steps.
 seeds: [51, 52, 53]
 controls: [priorzero · no model, priorzero · random weights, taught model · 135M, teacher · 135M,
            taught model · 360M, teacher · 360M, taught model · random weights, "SmolLM2's teacher"]
@@ -80,12 +80,13 @@ rows:
       - {agent_kwargs: {mode: teacher}, label: teacher · 135M}
   - <<: [*large, *priorzero]
     label: priorzero · 360M
+    train: {<<: *recommended, language_learner: {learning_rate: 1.0e-3}} # that of 135M
     players:
       - {agent_kwargs: {mode: llm}, label: taught model · 360M}
       - {agent_kwargs: {mode: teacher}, label: teacher · 360M}
   - <<: *priorzero
     label: priorzero · random weights
-    train: {<<: *recommended, teaching: {random_weights: true, steps: 3}}
+    train: {<<: *recommended, teaching: {random_weights: true, steps: 2}}
     players: [{agent_kwargs: {mode: llm}, label: taught model · random weights}]
   - <<: *words
     label: priorzero · no model
