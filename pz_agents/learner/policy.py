@@ -566,9 +566,9 @@ class PolicyUpdater(RowUpdater):
 
     @contextmanager
     def keep_rounded_weights(self) -> Iterator[None]:
-        """On a CPU, round a small model's frozen weights once for all updates of the block."""
-        before = self._arithmetic
-        if sum(weight.numel() for weight in self.module.parameters()) <= MOST_ROUNDED_WEIGHTS:
+        """On a CPU, round the weights below an adapter once for all updates of the block."""
+        before, size = self._arithmetic, sum(map(torch.numel, self.module.parameters()))
+        if self.settings.lora_rank and size <= MOST_ROUNDED_WEIGHTS:
             self._arithmetic = before._replace(rounded={})
         try:
             yield
