@@ -2,7 +2,7 @@
 
     python benchmarks/studies/without_hindsight.py [--seed 32] [--out runs/without-hindsight]
 
-All else is as in the row "SmolLM2 taught" of the table `from-rewards`. It takes a CPU-hour.
+All else is as in the row "SmolLM2 taught" of the table `from-rewards`. It takes 50 CPU-minutes.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from pz_agents.priorzero.text.with_model import TaughtPlannerTrainer
 from pz_agents.rollout import Limits
 
 ENV = "pz/ALFWorld-v0"
+GAMES = 67
 LIMITS = Limits(turns=50, invalid_streak=5, repeats=5)
 
 
@@ -37,7 +38,7 @@ def teach(seed: int, run: Path) -> None:
 
 
 def main() -> None:
-    """Teach the model, and print how it plays each unseen game alone."""
+    """Teach the model, and print how it plays the first half of the unseen games alone."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--seed", type=int, default=32)
     parser.add_argument("--out", type=Path, default=Path("runs/without-hindsight"))
@@ -46,7 +47,7 @@ def main() -> None:
     agent = TaughtPlannerTrainer.player(given.out, mode="zeroshot")
     wins = []
     for episode in pz_agents.play_held_out(
-        agent, ENV, "all", env_kwargs={"split": "valid_unseen"}, limits=LIMITS, concurrency=14
+        agent, ENV, GAMES, env_kwargs={"split": "valid_unseen"}, limits=LIMITS, concurrency=14
     ):
         wins.append(episode.success)
         outcome = "won" if episode.success else "lost"
