@@ -46,14 +46,14 @@ summaries:
         **Warm start.** This linear policy, designed on ALFWorld, learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
         templated goals, listed commands and 50 turns. With human goals it wins {warm start alone @ ALFWorld, human goals} %.
 
-        **Pretrained model.** [Taught by that policy](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % without the list (one seed); untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
+        **Pretrained model.** [Taught by that policy](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % without the list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
 
         **Search.** Best-first search in pz's text world model wins {priorzero @ Sokoban 6×6} % of new one-box rooms in Sokoban, where it was tuned. The same run
         without search wins {no search @ Sokoban 6×6} %, and the paper's latent model {latent model @ Sokoban 6×6} %.
       zh: |
         **热启动。** 这个线性策略是在 ALFWorld 上设计的，[只靠奖励](leaderboards/from-rewards.md)就能赢下其未见游戏的 {warm start alone @ ALFWorld unseen} %；条件是模板生成的目标、列出的命令和 50 个回合。换成人写的目标后，胜率为 {warm start alone @ ALFWorld, human goals} %。
 
-        **预训练模型。** [经该策略教学](docs/guides/priorzero.md#teach-a-model-without-demonstrations)后，SmolLM2-135M 不看命令列表的胜率为 {SmolLM2 taught @ ALFWorld unseen} %（一个种子）；教学前为 {SmolLM2 untaught @ ALFWorld unseen} %。
+        **预训练模型。** [经该策略教学](docs/guides/priorzero.md#teach-a-model-without-demonstrations)后，SmolLM2-135M 不看命令列表的胜率为 {SmolLM2 taught @ ALFWorld unseen} %；教学前为 {SmolLM2 untaught @ ALFWorld unseen} %。
 
         **搜索。** 在 pz 的文本世界模型中做最佳优先搜索，能赢下 Sokoban 单箱新房间的 {priorzero @ Sokoban 6×6} %；它曾在该游戏上调参。不搜索时为 {no search @ Sokoban 6×6} %，论文的隐空间模型为 {latent model @ Sokoban 6×6} %。
 
@@ -78,7 +78,7 @@ questions:
     row: SmolLM2 taught
     column: ALFWorld unseen
     not_controls: [no search, warm start alone, "SmolLM2's run"]
-    answer: Yes, in half a CPU-hour, with one seed. It writes its own commands, and won no game before. It stays far below its teacher.
+    answer: Yes, in about half a CPU-hour. It writes its own commands, and won no game before. It stays far below its teacher.
   - suite: from-rewards
     question: Does MCTS earn points?
     game: Sokoban in new rooms

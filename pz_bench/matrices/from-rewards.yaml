@@ -55,7 +55,8 @@ tables:
       only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
       the nearest instruction of training, by a pretrained encoder or by letter trigrams. They have
       no rank, since each seed's agent is given another run as its setting. SmolLM2 plays the first
-      50 games, and sees no list.
+      50 games, and sees no list. Its published cell is of a run with fewer lessons and another
+      optimizer.
   - title: Experiments in ScienceWorld
     columns: ["ScienceWorld, experiments"]
     training: true
@@ -84,10 +85,9 @@ tables:
       reply is restricted to the list. Its teacher is priorzero without a language model, in the
       same run. "SmolLM2's run" is the player that this run has chosen.
       Five invalid or repeated commands in a row end an episode. WebShop and the rows untaught, random
-      weights and GRPO play the first 50 tasks. The published cells have one seed; of these, WebShop
-      and the random weights were taught without a tutor.
-      Random weights are all trained, and pretrained ones
-      through LoRA. In WebShop the model copies its teacher's listed search for the whole instruction.
+      weights and GRPO play the first 50 tasks. Their published cells have one seed, and no tutor.
+      Random weights are all trained, and pretrained ones through LoRA.
+      In WebShop the model copies its teacher's listed search for the whole instruction.
 published:
   - system: HiPER, Qwen2.5-7B
     source: &hiper HiPER from the README of its code (second-hand)
