@@ -79,6 +79,13 @@ questions:
     column: ALFWorld unseen
     not_controls: [no search, warm start alone, "SmolLM2's run"]
     answer: Yes, in about half a CPU-hour. It writes its own commands, and won no game before. It stays far below its teacher.
+  - suite: models
+    question: Does PriorZero keep what SmolLM2-135M knows?
+    game: Crates, with new words
+    row: priorzero · 135M
+    column: Crates
+    not_controls: [taught model · 135M, taught model · 360M]
+    answer: Yes. The run chooses its taught model as its agent. The game was written for pz.
   - suite: from-rewards
     question: Does MCTS earn points?
     game: Sokoban in new rooms

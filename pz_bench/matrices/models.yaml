@@ -29,8 +29,8 @@ tables:
       Opposite: Choose a word's antonym among four. Training has 36 words, and the test 22 others.
     note: >-
       The games were written for pz, and have one turn. A seed plays 100 test episodes, so words
-      recur, and the intervals hold only for these words. The models are SmolLM2-Instruct; 135M has
-      three seeds, and 360M one. The budgets are small and unequal, and ranks ignore them. PriorZero
+      recur, and the intervals hold only for these words. The models are SmolLM2-Instruct. The
+      published cells have no 360M yet, and some rows have one seed. The budgets are small and unequal, and ranks ignore them. PriorZero
       has the preset recommended: its warm start learns the training words, and then teaches the
       model. The other four train the top eight layers for eight steps of 48 episodes, without a KL
       term, and choose among the listed commands. Their one learning rate was tried on the dev
@@ -52,6 +52,7 @@ tables:
     note: >-
       A run chooses its agent on training tasks. Here its taught model and its teacher also play
       alone. The random weights are those of a 135M network, taught for two steps.
+      PriorZero's rate at 360M is that of 135M, and not the preset's.
 seeds: [51, 52, 53]
 controls: [priorzero · no model, priorzero · random weights, taught model · 135M, teacher · 135M,
            taught model · 360M, teacher · 360M, taught model · random weights, "SmolLM2's teacher"]
