@@ -84,7 +84,7 @@ questions:
     game: Crates, with new words
     row: priorzero · 135M
     column: Crates
-    not_controls: [taught model · 135M, taught model · 360M]
+    not_controls: [taught model · 135M, taught model · 360M, teacher · 360M]
     answer: Yes. The run chooses its taught model as its agent. The game was written for pz.
   - suite: from-rewards
     question: Does MCTS earn points?

@@ -26,11 +26,13 @@ tables:
       Crates: >-
         Put a thing into one of six crates, by its category. Only rewards show which crate takes
         what. Training has 60 words, and the test 36 others.
-      Opposite: Choose a word's antonym among four. Training has 36 words, and the test 22 others.
+      Opposite: >-
+        Choose a word's antonym among four. Training has 36 words, and the test 22 others. The
+        untrained 360M already won all of PriorZero's trial tasks, so PriorZero did not teach it.
     note: >-
       The games were written for pz, and have one turn. A seed plays 100 test episodes, so words
-      recur, and the intervals hold only for these words. The models are SmolLM2-Instruct. The
-      published cells have no 360M yet, and some rows have one seed. The budgets are small and unequal, and ranks ignore them. PriorZero
+      recur, and the intervals hold only for these words. The models are SmolLM2-Instruct; 135M has
+      three seeds, and 360M one. The budgets are small and unequal, and ranks ignore them. PriorZero
       has the preset recommended: its warm start learns the training words, and then teaches the
       model. The other four train the top eight layers for eight steps of 48 episodes, without a KL
       term, and choose among the listed commands. Their one learning rate was tried on the dev

@@ -429,7 +429,8 @@ def _searched(cells: Sequence[CellResult]) -> float | None:
             last["warm_start/plays_alone"] or settings.get("mode") == "prior"
         )
         is_off = settings.get("search") == "none" or settings.get("mode") == "zeroshot"
-        if not (is_off or is_warm_alone):
+        is_lesson = "teaching/tokens" in last  # its moves are the teacher's
+        if not (is_off or is_warm_alone or is_lesson):
             shares += [last[name] for name in _SEARCHED if last.get(name) is not None][:1]
     return rounded(sum(shares) / len(shares)) if shares else None
 

@@ -150,6 +150,12 @@ def test_a_model_alone_shows_no_search(make_cell):
     )
 
 
+def test_taught_model_hides_its_teachers_search(make_cell):
+    metrics = {"last": {"collector_iter/searched_mean": 1.0, "teaching/tokens": 900.0}}
+    cell = replace(make_cell("priorzero", LINE, [1, 0]), train_metrics=metrics)
+    assert report.build([cell], "s").rows[0].scores[0].searched is None
+
+
 def test_a_planner_shows_how_often_it_searched(play):
     def searching(env, share):
         metrics = {"last": {"collector_iter/searched_mean": share}}

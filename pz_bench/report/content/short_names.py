@@ -38,7 +38,8 @@ def name_heading(rows: Sequence[Row]) -> str:
 def list_column_models(rows: Sequence[Row], column: str) -> list[str]:
     """Return the models that a column's heading names, since the rows' names do not.
 
-    These are the models of rows that change theirs by column, and one that most rows share.
+    These are the models of rows that change theirs by column, and one that most rows share
+    where no row has another.
     """
     players = [row for row in rows if row.competes and row.score(column)]
     uses = Counter(dict(row.models).get(column) for row in players)
@@ -47,7 +48,7 @@ def list_column_models(rows: Sequence[Row], column: str) -> list[str]:
         by_column = dict(row.models)
         if model := by_column.get(column):
             is_named = any(model in other.label for other in rows)
-            is_shared = 2 * uses[model] > len(players)
+            is_shared = 2 * uses[model] > len(players) and uses.keys() <= {model, None}
             if len(set(by_column.values())) > 1 or (is_shared and not is_named):
                 models.add(model)
     return sorted(models)
