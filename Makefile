@@ -1,4 +1,4 @@
-# make bench   install and run the matrix quickstart to a leaderboard
+# make bench   install, train the six methods briefly, and print their table
 # make test    install, run ruff and the quick tests of the core folders
 # make test-fast  the quick tests of all folders
 # make test-part PART=bench   the quick and slow tests of one part; see .ci/run
@@ -38,9 +38,13 @@ $(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/
 	@bash tools/install.sh bench
 	@touch $@
 
+# If ALFWorld cannot be fetched, `run` says that it is left out.
 bench: $(FOR_BENCH)
-	@$(BIN)/pz-bench run --matrix quickstart --out runs/leaderboards \
-		-a priorzero,unizero,grpo,grpo-shuffled,zeroshot,random,expert
+	@echo "fetching ALFWorld's games (37 MB), unless they are here"
+	@$(BIN)/pz-envs data get alfworld >/dev/null 2>&1 || true
+	@$(BIN)/pz-bench run --matrix small-grid --suite quickstart --out runs/leaderboards
+	@echo "published, with three seeds and longer training: leaderboards/grid.md"
+	@echo "add your row to that table: $(BIN)/pz-bench add ./my_agent.py"
 
 test test-fast: SELECTED := not slow and not sweep
 test-slow: SELECTED := slow and not published and not sweep

@@ -41,6 +41,9 @@ class TableLayout(Settings):
     folded: bool = False
     """The pages show only its title, until a reader opens it. The first table is always open."""
 
+    first: bool = False
+    """Measure the cells whose `column_label` it names before all others."""
+
 
 class PublishedRow(Settings):
     """Figures of others, shown under the measured rows and never ranked."""

@@ -108,8 +108,8 @@ engine() {
 }
 
 if [ "$scope" = bench ]; then
-  say "installing pz-envs, pz-agents, pz-bench and Jericho's interpreter"
-  "${uv[@]}" -e ./pz_envs -e ./pz_agents -e ./pz_bench
+  say "installing pz-envs, pz-agents, pz-bench, ScienceWorld and Jericho's interpreter"
+  "${uv[@]}" -e './pz_envs[scienceworld]' -e ./pz_agents -e ./pz_bench
   engine Jericho jericho
 else
   say "installing pz-envs, pz-agents, pz-bench, every engine and the tools of 'make test'"

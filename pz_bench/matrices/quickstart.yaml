@@ -1,8 +1,8 @@
-# Each kind of method on a small game, with its controls. It needs no data; Zork I joins where its
-# story is here or can be fetched. `make bench` runs all but the planner, whose world model
-# PriorZero learns in the same game.
+# The table of `make bench`, and then each kind of method on a small game, with its controls. It
+# needs no data; Zork I joins where its story is here or can be fetched.
 name: quickstart
 title: Quickstart
+include: small-grid
 question: What do one or two minutes of training on a CPU change?
 answer: >-
   From rewards alone, PriorZero learns to win {? priorzero @ Sokoban 6×6} % of Sokoban levels in new

@@ -1,7 +1,9 @@
-# What `--matrix` runs without a name: every kind of player on games of several turns. It needs no
-# data. Zork I joins where its free release can be fetched. The preset `tasks` is the lookahead.
+# What `--matrix` runs without a name: the table of `make bench`, and then every kind of player on
+# games of several turns. It needs no data. Zork I joins where its free release can be fetched. The
+# preset `tasks` is the lookahead.
 name: starter
 title: Starter
+include: small-grid
 question: What does a short training change?
 answer: >-
   From rewards alone, PriorZero learns to win {? priorzero @ Sokoban 5×5} % of 5×5 Sokoban levels,
@@ -13,6 +15,10 @@ answer: >-
 seeds: [0]
 defaults: {episodes: 40}
 controls: [planner without search, priorzero without search]
+tables:
+  - title: Every kind of player in small games
+    columns: [Generated households, pz/WebShop-v0, pz/NumberLine-v0, Sokoban 5×5, Sokoban 6×6,
+              "Zork1*"]
 rows:
   # `mini` never saw Sokoban, and GRPO cannot teach it. The matrix `study` has a start for that.
   - &language

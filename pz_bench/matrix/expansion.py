@@ -54,7 +54,7 @@ from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_bench.runner.node import model_of
 from pz_bench.runner.play_settings import agent_kwargs_of
 from pz_envs import catalog, datasets
-from pz_envs._fetching import missing_for
+from pz_envs._fetching import find_download, missing_for
 from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -160,11 +160,23 @@ def _needed_environments(matrix: Matrix) -> Iterator[tuple[str, Mapping[str, Any
 
 def _absent_environments(matrix: Matrix) -> dict[str, str]:
     """Return id -> what it lacks, for each environment that an optional row leaves out."""
-    patterns = [pattern for row in matrix.rows if row.optional for pattern in row.environments]
-    lacks = {
-        env: catalog.missing(catalog.find(env)) for env in match_environments(patterns, matrix.name)
+    return {
+        env: lack
+        for row in matrix.rows
+        if row.optional
+        for env in match_environments(row.environments, matrix.name)
+        if (lack := _find_lack(row, env))
     }
-    return {env: lack for env, lack in lacks.items() if lack is not None}
+
+
+def _find_lack(row: Row, env: str) -> str | None:
+    """Return why an optional row leaves out ``env``, with the remedy; None if it plays it."""
+    entry = catalog.find(env)
+    if lack := catalog.missing(entry):
+        return lack
+    if not row.stand_in and (download := find_download(entry, row.env_kwargs)):
+        return f"Only its stand-in is here. Get the data: pz-envs data get {download.name}"
+    return None
 
 
 def rows_on(matrix: Matrix, *env_ids: str) -> list[Row]:
@@ -261,7 +273,7 @@ def _expand_row(
     environments = [
         env
         for env in match_environments(row.environments, where)
-        if not row.optional or catalog.missing(catalog.find(env)) is None
+        if not (row.optional and _find_lack(row, env))
     ]
     for algorithm in map(complete_name, row.algorithms):
         check_algorithm(algorithm)

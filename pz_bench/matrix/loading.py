@@ -16,6 +16,7 @@ from pz_bench.matrix.schema import Matrix, Row
 from pz_envs.errors import ConfigError, did_you_mean
 
 BUILT_IN = Path(__file__).parents[1] / "matrices"
+_SMALL_GRID = "small-grid"
 
 Overrides = Sequence[str | Mapping[str, Any]] | Mapping[str, Any]
 
@@ -54,9 +55,25 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     Raises:
         ConfigError: a key or value is wrong; unknown keys come with the nearest right one.
     """
+    if values.get("include") == _SMALL_GRID:
+        values = _include_small_grid(values)
     for override in spell_overrides(overrides):
         values = apply_override(values, override)
     return parse_settings(Matrix, values, source)
+
+
+def _include_small_grid(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a matrix that leads with the table of ``small-grid``.
+
+    Those rows come last, as stored cells are found by their row's number.
+    """
+    small = read_settings_file(_locate(_SMALL_GRID))
+    return {
+        **{key: value for key, value in values.items() if key != "include"},
+        "rows": [*_entries(values, "rows"), *small["rows"]],
+        "tables": [*small["tables"], *_entries(values, "tables")],
+        "display_names": small["display_names"] | values.get("display_names", {}),
+    }
 
 
 def spell_overrides(overrides: Overrides, prefix: str = "") -> Iterator[str]:

@@ -129,8 +129,11 @@ class Selection:
         describe_splits([spec for spec in specs if spec.env == QUESTIONS_ENV])  # checks every row
         labels = label_cells(self.matrix)
         jobs = runner.plan(runs, specs, retry_failed=retry_failed)
+        first = [name for table in self.matrix.tables if table.first for name in table.columns]
         for job in jobs:
-            job.row_label = labels.get(job.spec.model_dump_json(), Labels()).row
+            job.row_label, column = labels.get(job.spec.model_dump_json(), Labels())
+            job.is_first = any(fnmatch.fnmatchcase(column, name) for name in first)
+        jobs.sort(key=lambda job: not job.is_first)
         runner.renew(jobs, fresh)
         protocols.refuse_stand_ins(self.matrix, jobs)
         suite = None if self.by_hand else find_suite(runs, self.matrix.name)

@@ -72,7 +72,7 @@ class Job:
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
     ``prompts`` are those that ``plan`` measured.
-    ``row_label`` is the matrix's name for its row.
+    ``row_label`` is the matrix's name for its row. ``is_first``: its table is measured first.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     ``outline`` is that of a cell with a user's code (``pz_bench.cell.outline``).
     """
@@ -109,6 +109,7 @@ class Job:
     """How often its actor on a cluster has died."""
     prompts: PromptSizes | None = None
     outline: Mapping[str, Any] | None = field(default=None, compare=False)
+    is_first: bool = False
 
     @property
     def title(self) -> str:

@@ -215,13 +215,15 @@ class Schedule:
     """The jobs that wait, and what those that run have of a node.
 
     Evaluations of what is trained go first. Then comes the cheapest training on GPUs of each
-    environment, so that a fault shows early, and then the longest cells. A job that does not fit
-    now lets later ones pass.
+    environment, so that a fault shows early, and then the longest cells, beginning with those of a
+    table that is measured first. A job that does not fit now lets later ones pass.
     """
 
     def __init__(self, jobs: Iterable[Job], node: Node) -> None:
         self._node = node
-        self.waiting = sorted(jobs, key=lambda job: (not job.source, -expected_cost(job.spec)))
+        self.waiting = sorted(
+            jobs, key=lambda job: (not job.source, not job.is_first, -expected_cost(job.spec))
+        )
         pilots = {name: place for place, name in enumerate(find_pilots(self.waiting))}
         self.waiting.sort(key=lambda job: (not job.source, pilots.get(job.id, len(pilots))))
         self._running: dict[str, Job] = {}

@@ -95,7 +95,7 @@ def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
         if part.folded and part is not board.parts[0]:
             continue
         alone = board.select(part)
-        yield _Headline(alone, alone.columns)
+        yield _Headline(alone, alone.columns, details=False)
         yield from (Text(printable(note), style="dim") for note in list_column_notes(board, part))
         yield Text(printable(part.note) + "\n" * bool(part.note), style="dim")
 
@@ -116,7 +116,8 @@ class _Answer:
             return len(text.wrap(console, options.max_width))
 
         board = self.board
-        marks = [*footnotes.marks(board, headline_columns(board)), findings.missing(board)]
+        marks = footnotes.marks(board, headline_columns(board), details=not board.parts)
+        marks.append(findings.missing(board))
         warnings = len(footnotes.warnings(board))
         flag = f"{count(warnings, 'warning') + ' and notes' if warnings else 'Notes'}: --details"
         end = join([*marks, flag], "dim")
@@ -158,14 +159,15 @@ def _details(board: Leaderboard) -> list[tuple[str, str]]:
 
 @dataclass(frozen=True, slots=True)
 class _Headline:
-    """The first table, in the fullest form that fits the console."""
+    """The first table, in the fullest form that fits; ``details`` is that of ``headline``."""
 
     board: Leaderboard
     columns: Sequence[Environment]
+    details: bool = True
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the table."""
-        board, full = self.board, headline(self.board, self.columns)
+        board, full = self.board, headline(self.board, self.columns, details=self.details)
         is_wide = len(self.columns) > max(6, len(board.rows))
         if board.question:
             yield Text(printable(board.question), style="bold")
