@@ -500,7 +500,7 @@ class _Run:
 
     def _cpu_processes(self) -> int:
         """Return the bytes of libraries and of the models that sample, without GPUs."""
-        from pz_agents.models._cpu import MOST_ROUNDED_WEIGHTS, sampler_bytes
+        from pz_agents.models._cpu import rounded_bytes, sampler_bytes
 
         settings, shape = self.settings, self.shape
         weights, packed = 4 * shape.parameters, sampler_bytes(shape.parameters, shape.width)
@@ -513,8 +513,8 @@ class _Run:
             )
         else:
             models = players * (weights + packed) or packed
-            if self.load.keeps_rounded and self.lora and shape.parameters <= MOST_ROUNDED_WEIGHTS:
-                models += weights
+            if self.load.keeps_rounded and self.lora:
+                models += rounded_bytes(shape.parameters, shape.width)
         return processes * LIBRARY_BYTES + models
 
     def problems(self) -> Iterator[str]:

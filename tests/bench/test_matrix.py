@@ -1,6 +1,3 @@
-import re
-from pathlib import Path
-
 import pytest
 
 from pz_agents.training.configure.remarks import list_remarks
@@ -202,22 +199,20 @@ def test_every_built_in_matrix_is_named_like_its_file_and_expands(name):
     assert expand(loaded)
 
 
+def expand_own_rows(name):
+    loaded, included = load_matrix(name), load_matrix("small-grid").rows
+    assert loaded.rows[-len(included) :] == included
+    return expand(loaded.model_copy(update={"rows": loaded.rows[: -len(included)]}))
+
+
 def test_the_quickstart_needs_no_data_and_its_rows_are_the_methods_that_they_name():
-    found = expand(load_matrix("quickstart"))
+    found = expand_own_rows("quickstart")
     assert {"planner", "unizero", "priorzero", "grpo"} <= {cell.method for cell in found}
     assert all(cell.method == cell.algorithm for cell in found)
     assert {cell.model or "mini" for cell in found} == {"mini"}
     households = [cell for cell in found if cell.env == "pz/ALFWorld-v0"]
     assert {cell.env_kwargs["source"] for cell in households} == {"generated"}
     assert {"grpo", "priorzero"} <= {cell.method for cell in households}
-
-
-def test_make_bench_runs_the_rows_of_its_answer():
-    makefile = (Path(__file__).parents[2] / "Makefile").read_text("utf-8")
-    selected = re.search(r"\s-a (\S+)", makefile)[1].split(",")
-    quoted = re.findall(r"\{(?:\? )?(\S+) @", load_matrix("quickstart").answer)
-    assert quoted
-    assert set(quoted) <= set(selected)
 
 
 @pytest.mark.parametrize(("name", "number"), [("quickstart", 8), ("starter", 12)])
@@ -243,7 +238,7 @@ def test_exclude_takes_a_row_label():
 
 
 def test_the_starter_plays_four_games_that_need_no_data():
-    found = expand(load_matrix("starter"))
+    found = expand_own_rows("starter")
     games = ("pz/ALFWorld-v0", "pz/WebShop-v0", "pz/NumberLine-v0", "pz/Sokoban-v0")
     rows = ("unizero", "priorzero", "random", "expert")
     required = [cell for cell in found if cell.env != "pz/Zork1-v0"]
@@ -255,9 +250,8 @@ def test_the_starter_plays_four_games_that_need_no_data():
     }
     assert {"unizero", "priorzero"} <= {cell.method for cell in required}
     assert all(cell.max_turns > 1 for cell in required)
-    assert [row.environments for row in load_matrix("starter").rows if row.optional] == [
-        ("pz/Zork1-v0",)
-    ]
+    own_rows = load_matrix("starter").rows[: -len(load_matrix("small-grid").rows)]
+    assert [row.environments for row in own_rows if row.optional] == [("pz/Zork1-v0",)]
 
 
 def test_the_study_gives_every_algorithm_of_a_family_the_same_number_of_episodes():

@@ -128,6 +128,28 @@ def test_heading_names_the_model_of_a_labelled_row(make_cell, second):
     assert f"Countdown<br><sub>% solved<br>{second}</sub>" in first_screen(board)
 
 
+def test_heading_names_no_model_over_rows_with_two(make_cell):
+    models = {"grpo": "mini", "raft": "mini", "opmd": "mini-math"}
+    cells = [
+        replace(make_cell(algorithm, LINE, [1, 0], model=model), row_label=algorithm)
+        for algorithm, model in models.items()
+    ]
+    assert "mini" not in first_screen(report.build(cells, "s"))
+
+
+def test_terminal_folds_the_details_of_a_titled_table(make_cell):
+    metrics = {"last": {"collector_iter/searched_mean": 0.84}}
+    cell = replace(make_cell("planner", LINE, [1, 0]), train_metrics=metrics)
+    board = report.build([cell], "s", tables=[TableLayout(title="Line", columns=[LINE])])
+    texts = []
+    for details in (False, True):
+        console = Console(width=80, record=True, file=io.StringIO())
+        console.print(report.render_terminal(board, details=details))
+        texts.append(console.export_text())
+    assert "searched" not in texts[0].lower()
+    assert "84 % searched" in texts[1]
+
+
 def test_page_has_three_warnings_and_no_training_log(make_cell):
     agent = replace(make_cell("a.py:A", LINE, [1, 0]), warnings=("one", "two", "three", "fourth"))
     trained = replace(make_cell("grpo", LINE, [1, 0], model="tiny"), warnings=("slow step",))

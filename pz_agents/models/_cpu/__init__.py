@@ -148,6 +148,12 @@ def sampler_bytes(parameters: int, width: int) -> int:
     return parameters * (2 if width >= INTEGER_WIDTH and has_fast_integers() else 4)
 
 
+def rounded_bytes(parameters: int, width: int) -> int:
+    """Return the size of the integer weights that a learner keeps below an adapter, if any."""
+    rounds = width >= INTEGER_WIDTH and has_fast_integers()
+    return 4 * parameters if rounds and parameters <= MOST_ROUNDED_WEIGHTS else 0
+
+
 def rounding_gap(network: Any) -> float:
     """Return by how many nats the sampler's integer products may move a log-prob; 0: not used."""
     rounds = is_sampled_here(network) and uses_integers(network)

@@ -1,0 +1,56 @@
+"""The table of ``make bench``, alone and at the head of ``quickstart`` and ``starter``."""
+
+import shutil
+
+import pytest
+
+from pz_bench.commands.notes import list_left_out
+from pz_bench.matrix import expand, load_matrix
+from pz_bench.matrix.selection import Selection
+from pz_bench.runner import first_owed
+from pz_bench.runner.node import Schedule, find_node
+
+LANGUAGE_METHODS = {"priorzero", "grpo", "opmd", "raft", "r3l"}
+
+
+@pytest.fixture
+def no_data(tmp_path, monkeypatch):
+    monkeypatch.delenv("PZ_DATA", raising=False)
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
+
+
+def plan(name, runs):
+    selection = Selection(load_matrix(name), built_in=True, trainings_of=name)
+    return selection.plan_jobs(runs, selection.cells, False, ())
+
+
+def test_six_methods_need_no_download(no_data):
+    players = {}
+    for cell in expand(load_matrix("small-grid")):
+        players.setdefault(cell.env, set()).add(cell.method)
+    written = {*LANGUAGE_METHODS, "zeroshot", "random"}
+    assert players.pop("pz/Countdown-v0") == players.pop("pz/Math-v0") == written
+    science = {"pz/ScienceWorld-FindNonLivingThing-v0": {*written, "unizero"}}
+    assert players == (science if shutil.which("java") else {})
+
+
+def test_stand_in_is_left_out(no_data):
+    lines = list_left_out(Selection(load_matrix("small-grid")), has_fetched=True)
+    [line] = [line for line in lines if "ALFWorld" in line]
+    assert line.endswith("pz-envs data get alfworld")
+
+
+def test_optional_row_plays_a_stand_in_by_default(no_data):
+    row = {"algorithms": ["random"], "environments": ["pz/ALFWorld-v0"], "optional": True}
+    assert len(expand(load_matrix({"rows": [row]}))) == 1
+
+
+@pytest.mark.parametrize("name", ["quickstart", "starter"])
+def test_its_cells_come_first(name, no_data, tmp_path):
+    ids = {job.id for job in plan("small-grid", tmp_path)}
+    jobs = plan(name, tmp_path)
+    assert len(jobs) > len(ids)
+    assert {job.id for job in first_owed(jobs, len(ids))} == ids
+    trainings = [job for job in Schedule(jobs, find_node(jobs, None)).waiting if not job.source]
+    assert {job.id for job in trainings[: len(ids)]} == ids
+    assert load_matrix(name).tables[0] == load_matrix("small-grid").tables[0]
