@@ -41,7 +41,7 @@ tables:
       Sokoban 6×6: 200 episodes in new rooms, one box, 15 turns.
       BabyAI: 180 missions of 18 levels, 20 turns.
     note: >-
-      Every row chooses among the listed commands. PriorZero has the preset recommended, and no
+      Every pz row chooses among the listed commands. PriorZero has the preset recommended, and no
       language model; its warm start and its world model of text are pz's additions to the paper.
       "no search" and "warm start alone" play the same run. The word-overlap rule is the warm start
       before it learns. Its features were designed on ALFWorld and WebShop, and the world model on
@@ -83,7 +83,8 @@ tables:
     note: >-
       SmolLM2-135M-Instruct plays alone, and sees no list of commands. "With list", and in GRPO, its
       reply is restricted to the list. Its teacher is priorzero without a language model, in the
-      same run. "SmolLM2's run" is the player that this run has chosen.
+      same run. Most lessons come from a tutor, a linear policy fitted to hindsight labels.
+      "SmolLM2's run" is the player that this run has chosen.
       Five invalid or repeated commands in a row end an episode. WebShop and the rows untaught, random
       weights and GRPO play the first 50 tasks. Their published cells have one seed, and no tutor.
       Random weights are all trained, and pretrained ones through LoRA.

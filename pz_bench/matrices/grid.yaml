@@ -55,7 +55,7 @@ tables:
     folded: true
     training: true
     note: >-
-      Each row adds one part. "prior alone" plays the untaught model's likeliest command, or a vote
+      The parts add up. "prior alone" plays the untaught model's likeliest command, or a vote
       of nine replies. "prior + heads" adds the learned heads and the loop penalty, "frozen prior"
       adds MCTS to the same run, and priorzero also teaches its model. In WebShop, Countdown and Math,
       the initial model decodes as GRPO does, so it differs from "prior alone".

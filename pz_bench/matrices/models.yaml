@@ -44,7 +44,7 @@ tables:
     note: >-
       These are the cells of from-rewards: 134 games, 50 turns, and no demonstration. SmolLM2-135M
       plays alone, and sees no list of commands. Its teacher is PriorZero without a language model,
-      in the same run.
+      in the same run. Most lessons come from a tutor, a linear policy fitted to hindsight labels.
   - title: The players of PriorZero's runs
     folded: true
     columns: [Crates, Opposite]

@@ -23,8 +23,11 @@ rows:
         env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
         episodes: 100
         max_turns: 1
-    agent_kwargs: {choose: false, temperature: 1.0, max_new_tokens: 112}
-    train: {<<: &short {preset: recommended, verdict_episodes: 0, eval_episodes: 0}, steps: 8}
+    agent_kwargs: {choose: false, temperature: 1.0, max_new_tokens: 256}
+    train:
+      <<: &short {preset: recommended, verdict_episodes: 0, eval_episodes: 0}
+      steps: 6
+      max_new_tokens: 256
   # UniZero needs a list of commands, which Countdown and math lack.
   - <<:
       - &priorzero {label: "{algorithm}", skip_adjust: true, algorithms: [priorzero, random]}

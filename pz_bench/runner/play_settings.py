@@ -116,7 +116,9 @@ def _differences(spec: CellSpec) -> Iterator[str]:
         recorded["max_turns"] = in_env.max_turns
     if not spec.is_trained:  # a trained cell's other tasks are named by the matrix itself
         recorded |= {f"env_kwargs.{name}": value for name, value in in_env.env_kwargs.items()}
-        played |= {f"env_kwargs.{name}": value for name, value in env_kwargs_of(spec).items()}
+        asked = {"admissible_commands": True} if played["choose"] else {}  # by the agent
+        given = asked | env_kwargs_of(spec)
+        played |= {f"env_kwargs.{name}": value for name, value in given.items()}
     for name, value in recorded.items():
         if value is not None and played.get(name) != value:
             trained = spell_setting(name, value).partition("=")[2]

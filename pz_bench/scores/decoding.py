@@ -26,13 +26,15 @@ class Playing(NamedTuple):
 def how_played(cell: CellResult) -> Playing:
     """Return how the episodes of a cell's score were played."""
     spec = cell.spec
-    if spec.model is None:
+    is_prior_alone = spec.is_trained and spec.agent_kwargs.get("mode") == "zeroshot"
+    if spec.model is None and not is_prior_alone:
         return Playing()
     trained = {**spec.train, **cell.identity.get("spec", {}).get("train", {})}  # with presets
     values = {"choose": trained.get("choose"), **spec.agent_kwargs, **cell.play}
     # A user's own agent samples as it likes, so only what was recorded of it is known.
     is_known = ":" not in spec.algorithm or spec.is_trained
-    temperature = values.get("temperature", _DEFAULT_TEMPERATURE if is_known else None)
+    has_default = is_known and not is_prior_alone  # a taught model has its own
+    temperature = values.get("temperature", _DEFAULT_TEMPERATURE if has_default else None)
     tokens = values.get("max_new_tokens")
     choose: Choice | None = "no" if is_known or cell.play else None
     if values["choose"]:

@@ -9,6 +9,7 @@ from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import first_owed
 from pz_bench.runner.node import Schedule, find_node
+from pz_bench.runner.play_settings import describe_differences
 
 LANGUAGE_METHODS = {"priorzero", "grpo", "opmd", "raft", "r3l"}
 
@@ -32,6 +33,10 @@ def test_six_methods_need_no_download(no_data):
     assert players.pop("pz/Countdown-v0") == players.pop("pz/Math-v0") == written
     science = {"pz/ScienceWorld-FindNonLivingThing-v0": {*written, "unizero"}}
     assert players == (science if shutil.which("java") else {})
+
+
+def test_cells_play_as_they_were_trained(no_data):
+    assert describe_differences(expand(load_matrix("small-grid"))) is None
 
 
 def test_stand_in_is_left_out(no_data):

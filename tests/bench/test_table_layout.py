@@ -137,6 +137,12 @@ def test_heading_names_no_model_over_rows_with_two(make_cell):
     assert "mini" not in first_screen(report.build(cells, "s"))
 
 
+def test_protocol_says_that_a_prior_alone_writes_freely(make_cell):
+    alone = make_cell("priorzero", LINE, [1, 0], agent_kwargs={"mode": "zeroshot"})
+    chooser = make_cell("grpo", LINE, [1, 0], model="mini", agent_kwargs={"choose": True})
+    assert "written freely" in to_markdown(report.build([alone, chooser], "s"))
+
+
 def test_terminal_folds_the_details_of_a_titled_table(make_cell):
     metrics = {"last": {"collector_iter/searched_mean": 0.84}}
     cell = replace(make_cell("planner", LINE, [1, 0]), train_metrics=metrics)

@@ -43,12 +43,13 @@ def list_column_models(rows: Sequence[Row], column: str) -> list[str]:
     """
     players = [row for row in rows if row.competes and row.score(column)]
     uses = Counter(dict(row.models).get(column) for row in players)
+    has_one_model = len({dict(row.models).get(column) for row in rows} - {None}) == 1
     models = set()
     for row in rows:
         by_column = dict(row.models)
         if model := by_column.get(column):
             is_named = any(model in other.label for other in rows)
-            is_shared = 2 * uses[model] > len(players) and uses.keys() <= {model, None}
+            is_shared = 2 * uses[model] > len(players) and has_one_model
             if len(set(by_column.values())) > 1 or (is_shared and not is_named):
                 models.add(model)
     return sorted(models)
