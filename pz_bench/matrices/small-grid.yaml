@@ -2,16 +2,22 @@
 # Countdown and math need nothing, and ScienceWorld needs Java. Zork I joins where it can be
 # fetched, and ALFWorld after: pz-envs data get alfworld
 name: small-grid
-title: Six methods after a short training
+title: &title Six methods after a short training
+answer: >-
+  On average the initial model scores {? zeroshot @ Six methods after a short training} %, PriorZero
+  {? priorzero @ Six methods after a short training} %, and GRPO, OPMD, RAFT and R3L {? grpo | opmd |
+  raft | r3l @ Six methods after a short training} %.
 display_names: {zeroshot: initial model, Zork I (Zork1 r119): Zork I}
 tables:
-  - title: Six methods after a short training
+  - title: *title
     # The globs name the optional columns.
     columns: ["Zork I*", "ALFWorld seen*", "ScienceWorld, 1 task*", "Countdown, 3 numbers",
               Easy generated math]
     first: true
     training: true
-    note: "A demonstration: one seed, models of 1 M weights, small and unequal budgets."
+    note: >-
+      A demonstration with one seed, models of 1 M weights and unequal budgets: in Countdown and
+      math, PriorZero chooses among nine replies.
 seeds: [0]
 rows:
   - <<:
