@@ -36,13 +36,11 @@ class TableLayout(Settings):
     """List each training's episodes, sampled tokens and CPU time among the page's details."""
 
     omit_rows: tuple[str, ...] = ()
-    """Labels of rows to leave out. Unlike `rows`, this lets in a row that is added later."""
+    """Labels of rows to leave out. Unlike `rows`, this lets in a row that is added later. A
+    column that only these rows play is left out too."""
 
     folded: bool = False
     """The pages show only its title, until a reader opens it. The first table is always open."""
-
-    first: bool = False
-    """Measure the cells whose `column_label` it names before all others."""
 
 
 class PublishedRow(Settings):

@@ -121,7 +121,7 @@ def evaluate(
     count = _read_count(episodes if episodes is not None else "10" if data is None else "all")
     plan = plan_play(
         policy,
-        record,
+        record.with_finite_tasks() if episodes == "all" else record,
         agent=agent,
         env=env,
         agent_kwargs=kwargs,

@@ -1,6 +1,6 @@
 """The graph of a game without chance, kept between episodes: it is fixed, or its states recur.
 
-It isIt is the empirical model of all episodes. Value iteration gives untried commands an optimistic
+It is the empirical model of all episodes. Value iteration gives untried commands an optimistic
 value, as in R-max, so episodes walk to them by the best known way. Two states may look alike, and
 then a value is a mean over both. So a fixed game's best episode is kept as well, to be played
 again. With many starts the graph must be free of such states, and its ways to a win are kept.

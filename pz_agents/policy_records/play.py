@@ -115,6 +115,16 @@ class PlayRecord(Settings):
         }
         return {name: value for name, value in values.items() if value is not None}
 
+    def with_finite_tasks(self) -> PlayRecord:
+        """Return the record without `draw=task`, under which a game's tasks have no end."""
+        environments = {}
+        for env, play in self.environments.items():
+            kwargs = dict(play.env_kwargs)
+            if kwargs.get("draw") == "task":
+                del kwargs["draw"]
+            environments[env] = play.model_copy(update={"env_kwargs": kwargs})
+        return self.model_copy(update={"environments": environments})
+
     def in_env(self, env: str) -> EnvPlay:
         """Return how it plays ``env``; nothing is said of one that it was not trained on."""
         plays = (play for name, play in self.environments.items() if self._is_same_env(name, env))

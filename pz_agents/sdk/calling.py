@@ -3,6 +3,7 @@
 Each call becomes the ``Turn`` that the rollout loop would have made. Episodes are numbered from 0,
 so the n-th has the random streams of `eval`'s n-th. No call follows an episode's last step: the
 agent's ``end`` is called when another episode begins, with a trajectory that lacks that step.
+If ``info`` is a copy or a vector's, ``end`` waits until the task recurs or a slot is needed.
 Turns that the user plays in between become part of the agent's last step.
 """
 

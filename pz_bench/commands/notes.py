@@ -41,7 +41,8 @@ def describe_stand_in(env_id: str, edition: Edition) -> str:
 
 def list_left_out(selection: Selection, *, has_fetched: bool) -> Iterator[str]:
     """Yield a line for each selected environment that an optional row of the matrix leaves out."""
-    return _list_absent(selection.matrix, selection.has_env, has_fetched=has_fetched)
+    matrix = selection.matrix._drop_included() if selection.has_names else selection.matrix
+    return _list_absent(matrix, selection.has_env, has_fetched=has_fetched)
 
 
 def describe_absent(matrix: Matrix) -> list[str]:

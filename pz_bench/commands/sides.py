@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from pz_bench import store
 from pz_bench.cell.places import with_paths_of
-from pz_bench.report.content.names import choose_fullest, column_name, find_rows, label_rows
+from pz_bench.report.content.names import choose_fullest, column_name, find_named_row, label_rows
 from pz_bench.report.content.namesakes import tell_apart
 from pz_bench.store import CellResult
 from pz_envs.errors import ConfigError, did_you_mean
@@ -55,7 +55,7 @@ def find_side(runs: Path, name: str, suite: str | None = None) -> Side:
         cells = (labelled(store.read_cell(folders[cell_id])) for cell_id in ids)
         current = [cell for cell in cells if cell.id in listed or cell.spec.slot not in slots]
         rows = dict(label_rows(tell_apart(current)))
-    labels = find_rows(rows, name)
+    labels = find_named_row(rows, name)
     if len(labels) > 1:
         raise ConfigError(f"`{name}` is several rows; name one: {'; '.join(labels)}")
     if labels:

@@ -7,13 +7,21 @@ answer: >-
   On average the initial model scores {? zeroshot @ Six methods after a short training} %, PriorZero
   {? priorzero @ Six methods after a short training} %, and GRPO, OPMD, RAFT and R3L {? grpo | opmd |
   raft | r3l @ Six methods after a short training} %.
-display_names: {zeroshot: initial model, Zork I (Zork1 r119): Zork I}
+display_names:
+  unizero, short: UniZero
+  priorzero, short: PriorZero
+  grpo, short: GRPO
+  opmd, short: OPMD
+  raft, short: RAFT
+  r3l, short: R3L
+  zeroshot, short: initial model
+  random, short: random play
+  Zork I (Zork1 r119): Zork I
 tables:
   - title: *title
     # The globs name the optional columns.
     columns: ["Zork I*", "ALFWorld seen*", "ScienceWorld, 1 task*", "Countdown, 3 numbers",
               Easy generated math]
-    first: true
     training: true
     note: >-
       A demonstration with one seed, models of 1 M weights and unequal budgets: in Countdown and
@@ -21,7 +29,10 @@ tables:
 seeds: [0]
 rows:
   - <<:
-      - &rl {label: "{algorithm}", skip_adjust: true, algorithms: [grpo, opmd, raft, r3l, zeroshot]}
+      - &rl
+        label: &label "{algorithm}, short" # the including matrices have the plain names
+        skip_adjust: true
+        algorithms: [grpo, opmd, raft, r3l, zeroshot]
       - &countdown
         column_label: Countdown, 3 numbers
         models: [mini-countdown]
@@ -36,7 +47,7 @@ rows:
       max_new_tokens: 256
   # UniZero needs a list of commands, which Countdown and math lack.
   - <<:
-      - &priorzero {label: "{algorithm}", skip_adjust: true, algorithms: [priorzero, random]}
+      - &priorzero {label: *label, skip_adjust: true, algorithms: [priorzero, random]}
       - *countdown
     train: {<<: *short, steps: 3}
   - <<:

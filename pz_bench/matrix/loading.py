@@ -68,9 +68,10 @@ def _include_small_grid(values: Mapping[str, Any]) -> dict[str, Any]:
     Those rows come last, as stored cells are found by their row's number.
     """
     small = read_settings_file(_locate(_SMALL_GRID))
+    included = [{**row, "included": True} for row in small["rows"]]
     return {
         **{key: value for key, value in values.items() if key != "include"},
-        "rows": [*_entries(values, "rows"), *small["rows"]],
+        "rows": [*_entries(values, "rows"), *included],
         "tables": [*small["tables"], *_entries(values, "tables")],
         "display_names": small["display_names"] | values.get("display_names", {}),
     }

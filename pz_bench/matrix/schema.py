@@ -115,6 +115,10 @@ class Row(SeededSettings):
     skip_adjust: bool = False
     """No entry of `adjust` changes this row."""
 
+    included: bool = False
+    """Set in the rows that `include: small-grid` adds. They are measured first, and `-a`, `-e` and
+    `--model` do not select them."""
+
     @pydantic.field_validator("files")
     @classmethod
     def _check_globs(cls, files: Mapping[str, str]) -> Mapping[str, str]:
@@ -203,6 +207,11 @@ class Matrix(Settings):
 
     leaderboard: PublishedBoard | None = None
     """Says that `published` has the matrix's own protocol, so that both stand in one table."""
+
+    def _drop_included(self) -> Matrix:
+        """Return the matrix without its `included` rows, unless it has no others."""
+        rows = tuple(row for row in self.rows if not row.included)
+        return self.model_copy(update={"rows": rows or self.rows})
 
     @classmethod
     def _keys_in_mappings(cls, values: Mapping[str, Any]) -> Mapping[str, str]:

@@ -76,12 +76,23 @@ class Selection:
         return _expand(self.matrix, self.trainings_of)
 
     @cached_property
+    def _own_cells(self) -> list[CellSpec]:
+        """Its cells without those of `included` rows."""
+        own = self.matrix._drop_included()
+        return self.cells if own.rows == self.matrix.rows else _expand(own, self.trainings_of)
+
+    @property
+    def has_names(self) -> bool:
+        """Whether any algorithm, environment or model is named."""
+        return bool(self.algorithms or self.environments or self.models)
+
+    @cached_property
     def added(self) -> list[CellSpec]:
         """The cells that the names ask for and the matrix lacks."""
         if not (self.algorithms or self.environments):
             return []
         names = (self.algorithms, self.environments)
-        return add_cells(self.matrix, self.cells, *names, self.overrides)
+        return add_cells(self.matrix._drop_included(), self._own_cells, *names, self.overrides)
 
     @cached_property
     def _env_patterns(self) -> list[str]:
@@ -106,10 +117,15 @@ class Selection:
 
     def split_cells(self) -> tuple[list[CellSpec], list[CellSpec]]:
         """Return the selected cells and the matrix's other cells."""
-        cells = [*self.cells, *self.added]
-        if not (self.algorithms or self.environments or self.models):
-            return cells, []
-        return select(cells, self.algorithms, self.environments, self.models)
+        if not self.has_names:
+            return list(self.cells), []
+        cells = [*self._own_cells, *self.added]
+        chosen, others = select(cells, self.algorithms, self.environments, self.models)
+        return chosen, [*others, *self._list_included()]
+
+    def _list_included(self) -> list[CellSpec]:
+        own = {spec.model_dump_json() for spec in self._own_cells}
+        return [spec for spec in self.cells if spec.model_dump_json() not in own]
 
     def list_unused(self, selected: Sequence[CellSpec]) -> Iterator[str]:
         """Yield a line for each thing that the user named and that reaches no cell."""
@@ -129,10 +145,10 @@ class Selection:
         describe_splits([spec for spec in specs if spec.env == QUESTIONS_ENV])  # checks every row
         labels = label_cells(self.matrix)
         jobs = runner.plan(runs, specs, retry_failed=retry_failed)
-        first = [name for table in self.matrix.tables if table.first for name in table.columns]
+        included = {spec.model_dump_json() for spec in self._list_included()}
         for job in jobs:
-            job.row_label, column = labels.get(job.spec.model_dump_json(), Labels())
-            job.is_first = any(fnmatch.fnmatchcase(column, name) for name in first)
+            key = job.spec.model_dump_json()
+            job.row_label, job.is_first = labels.get(key, Labels()).row, key in included
         jobs.sort(key=lambda job: not job.is_first)
         runner.renew(jobs, fresh)
         protocols.refuse_stand_ins(self.matrix, jobs)
@@ -198,7 +214,8 @@ def read_options(
             trainings_of=str(matrix) if built_in and is_plain else "", is_old=bool(old_file),
         )  # fmt: skip
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
-    tasks = [*tasks, *map(_tasks_of_file, data or ())] or tasks_of_runs(agents)
+    tasks = [*tasks, *map(_tasks_of_file, data or ())]
+    tasks = tasks or tasks_of_runs(agents, plays_all="episodes=all" in changes)
     if not agents or not tasks:
         raise ConfigError(
             "say what to run: --matrix (the starter matrix), --matrix NAME or FILE, or "
@@ -223,7 +240,7 @@ def _load_with_models(
     matrix = load_matrix(source, changes)
     if is_grid and has_models(matrix, rename_recipes(models), envs):
         models = rename_recipes(models)
-    if not models or has_models(matrix, models, envs):
+    if not models or has_models(matrix._drop_included(), models, envs):
         return matrix, changes, models
     changes = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"]
     return load_matrix(source, changes), changes, []

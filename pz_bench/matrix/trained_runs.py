@@ -53,7 +53,7 @@ def move_runs(agents: Sequence[str], models: Sequence[str]) -> tuple[list[str], 
     return [*(name for name in agents if name not in spellings), *runs], others
 
 
-def tasks_of_runs(agents: Sequence[str]) -> list[dict[str, Any]]:
+def tasks_of_runs(agents: Sequence[str], *, plays_all: bool) -> list[dict[str, Any]]:
     """Return the keys of a matrix row for each environment that the runs among ``agents`` had.
 
     Raises:
@@ -62,6 +62,8 @@ def tasks_of_runs(agents: Sequence[str]) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = []
     for run in filter(is_run, agents):
         record = record_of_settings({**(read_run_settings(run) or {}), "algorithm": ""})
+        if plays_all:
+            record = record.with_finite_tasks()
         if record.files:
             raise ConfigError(f"{run} learned from a file. Name it: --data {min(record.files)}")
         for name, play in record.environments.items():

@@ -72,7 +72,7 @@ class Job:
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
     ``prompts`` are those that ``plan`` measured.
-    ``row_label`` is the matrix's name for its row. ``is_first``: its table is measured first.
+    ``row_label`` is the matrix's name for its row. ``is_first``: it begins before the others.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     ``outline`` is that of a cell with a user's code (``pz_bench.cell.outline``).
     """
@@ -110,6 +110,11 @@ class Job:
     prompts: PromptSizes | None = None
     outline: Mapping[str, Any] | None = field(default=None, compare=False)
     is_first: bool = False
+
+    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
+        """Load a pickle; those of 0.9.0 lack ``is_first``."""
+        for name, value in {"is_first": False, **state[1]}.items():
+            setattr(self, name, value)
 
     @property
     def title(self) -> str:

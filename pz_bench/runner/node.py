@@ -215,8 +215,8 @@ class Schedule:
     """The jobs that wait, and what those that run have of a node.
 
     Evaluations of what is trained go first. Then comes the cheapest training on GPUs of each
-    environment, so that a fault shows early, and then the longest cells, beginning with those of a
-    table that is measured first. A job that does not fit now lets later ones pass.
+    environment, so that a fault shows early, and then the longest cells, beginning with those that
+    are marked ``is_first``. A job that does not fit now lets later ones pass.
     """
 
     def __init__(self, jobs: Iterable[Job], node: Node) -> None:

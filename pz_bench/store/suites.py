@@ -32,6 +32,7 @@ from pz_bench.store.files import (
     parse_versioned,
 )
 from pz_bench.store.spending import read_spending
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import write_atomic
 
@@ -66,6 +67,7 @@ class SuiteCell:
     current_data: tuple[tuple[str, str], ...] = ()
 
 
+@added_from("display_names")
 @dataclass(frozen=True, slots=True)
 class Suite:
     """The cells of one leaderboard, in order.

@@ -200,9 +200,7 @@ def test_every_built_in_matrix_is_named_like_its_file_and_expands(name):
 
 
 def expand_own_rows(name):
-    loaded, included = load_matrix(name), load_matrix("small-grid").rows
-    assert loaded.rows[-len(included) :] == included
-    return expand(loaded.model_copy(update={"rows": loaded.rows[: -len(included)]}))
+    return expand(load_matrix(name)._drop_included())
 
 
 def test_the_quickstart_needs_no_data_and_its_rows_are_the_methods_that_they_name():
@@ -250,7 +248,7 @@ def test_the_starter_plays_four_games_that_need_no_data():
     }
     assert {"unizero", "priorzero"} <= {cell.method for cell in required}
     assert all(cell.max_turns > 1 for cell in required)
-    own_rows = load_matrix("starter").rows[: -len(load_matrix("small-grid").rows)]
+    own_rows = load_matrix("starter")._drop_included().rows
     assert [row.environments for row in own_rows if row.optional] == [("pz/Zork1-v0",)]
 
 

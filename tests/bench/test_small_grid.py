@@ -1,13 +1,15 @@
 """The table of ``make bench``, alone and at the head of ``quickstart`` and ``starter``."""
 
 import shutil
+from dataclasses import replace
 
 import pytest
 
 from pz_bench.commands.notes import list_left_out
 from pz_bench.matrix import expand, load_matrix
-from pz_bench.matrix.selection import Selection
-from pz_bench.runner import first_owed
+from pz_bench.matrix.selection import Selection, read_options
+from pz_bench.report.content.names import find_named_row
+from pz_bench.runner import Job, first_owed
 from pz_bench.runner.node import Schedule, find_node
 from pz_bench.runner.play_settings import describe_differences
 
@@ -59,3 +61,32 @@ def test_its_cells_come_first(name, no_data, tmp_path):
     trainings = [job for job in Schedule(jobs, find_node(jobs, None)).waiting if not job.source]
     assert {job.id for job in trainings[: len(ids)]} == ids
     assert load_matrix(name).tables[0] == load_matrix("small-grid").tables[0]
+
+
+@pytest.mark.parametrize(
+    "names", [{"agents": ["opmd"]}, {"agents": ["grpo"], "envs": ["pz/Countdown-v0"]}]
+)
+def test_names_select_no_included_row(names, no_data):
+    options = dict.fromkeys(["agents", "envs", "data", "episodes", "models", "seeds", "overrides"])
+    selection = read_options(matrix="starter", suite=None, prices=None, **options | names)
+    chosen, others = selection.split_cells()
+    assert chosen == selection.added
+    assert len(others) == len(selection.cells)
+
+
+def test_plain_name_means_the_earlier_row(make_cell):
+    earlier = make_cell("grpo", "pz/NumberLine-v0", [1], model="mini")
+    later = make_cell("grpo", "pz/Math-v0", [1], model="mini-math")
+    rows = {"grpo · mini": [earlier], "grpo, short": [replace(later, row_label="grpo, short")]}
+    for name in ("grpo", "grpo · mini [choose]"):
+        assert find_named_row(rows, name) == ["grpo · mini"]
+    del rows["grpo · mini"]
+    assert find_named_row(rows, "grpo") == ["grpo, short"]
+
+
+def test_job_pickled_without_is_first_loads(no_data, tmp_path):
+    job = plan("small-grid", tmp_path)[0]
+    fields = {name: getattr(job, name) for name in Job.__slots__ if name != "is_first"}
+    loaded = Job.__new__(Job)
+    loaded.__setstate__((None, fields))
+    assert loaded == job

@@ -143,6 +143,12 @@ def test_protocol_says_that_a_prior_alone_writes_freely(make_cell):
     assert "written freely" in to_markdown(report.build([alone, chooser], "s"))
 
 
+def test_omitted_rows_take_their_columns_along(make_cell):
+    cells = [make_cell("random", LINE, [1, 0]), make_cell("expert", "pz/Countdown-v0", [1, 0])]
+    table = TableLayout(title="T", columns=["*"], omit_rows=["expert"])
+    assert report.build(cells, "s", tables=[table]).parts[0].columns == (LINE,)
+
+
 def test_terminal_folds_the_details_of_a_titled_table(make_cell):
     metrics = {"last": {"collector_iter/searched_mean": 0.84}}
     cell = replace(make_cell("planner", LINE, [1, 0]), train_metrics=metrics)

@@ -24,7 +24,7 @@ from pz_bench import scores
 from pz_bench.report.content.board import Environment, Leaderboard, Line, Row
 from pz_bench.report.content.cells import points_text, return_text
 from pz_bench.report.content.means import Listed, compare_means, finished, macro_mean
-from pz_bench.report.content.names import cells_by_row, find_rows
+from pz_bench.report.content.names import cells_by_row, find_named_row
 from pz_bench.report.content.pairs import name_baseline
 from pz_bench.report.content.replication import why_no_row
 from pz_bench.scores import Comparison
@@ -139,7 +139,7 @@ class _Figures:
         return max(baselines, key=lambda baseline: baseline[0])[1:]
 
     def _find_row(self, name: str) -> Row:
-        matches = find_rows(self._cells, name)
+        matches = find_named_row(self._cells, name)
         if len(matches) != 1:
             raise ConfigError(why_no_row(name, matches, self._cells))
         return next(row for row in self._board.rows if row.label == matches[0])

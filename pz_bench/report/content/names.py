@@ -282,8 +282,10 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     That is a label as the table or the matrix has it, else a player, whose file may have its path.
     An object of a script also goes by its bare name, and by ``notebook.py:NAME``.
     """
-    if name in rows:
-        return [name]
+    # A table may leave this mark to a footnote once it has gained rows.
+    for label in (name, name.removesuffix(" [choose]")):
+        if label in rows:
+            return [label]
     start = "sft+" if name.startswith("sft+") else ""
     algorithm = name.removeprefix(start)
     player = start + algorithms.short_name(algorithm)
@@ -306,6 +308,12 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     )
     found = (sorted(label for label, row in rows.items() if any(map(test, row))) for test in tests)
     return next(filter(None, found), [])
+
+
+def find_named_row(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
+    """Do what ``find_rows`` does; of several rows, take those that have no label of their own."""
+    labels = find_rows(rows, name)
+    return [label for label in labels if not any(cell.row_label for cell in rows[label])] or labels
 
 
 def _earlier_labels(spec: CellSpec) -> set[str]:

@@ -127,6 +127,9 @@ def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout
     ]
     if not rows:
         return None
+    if omitted:
+        columns = [column for column in columns if any(row.score(column.name) for row in rows)]
+        names = [column.name for column in columns]
     rows = ranking.mark_too_few(rows)
     shared = ranking.shared_environments(rows, columns)
     listed = Listed((*board.comparisons, *board.against_random))
