@@ -1,10 +1,14 @@
 """The table of ``make bench``, alone and at the head of ``quickstart`` and ``starter``."""
 
+import io
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
+from rich.console import Console
 
+from pz_bench import report
 from pz_bench.commands.notes import list_left_out
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
@@ -12,6 +16,7 @@ from pz_bench.report.content.names import find_named_row
 from pz_bench.runner import Job, first_owed
 from pz_bench.runner.node import Schedule, find_node
 from pz_bench.runner.play_settings import describe_differences
+from pz_bench.store import pack
 
 LANGUAGE_METHODS = {"priorzero", "grpo", "opmd", "raft", "r3l"}
 
@@ -90,3 +95,14 @@ def test_job_pickled_without_is_first_loads(no_data, tmp_path):
     loaded = Job.__new__(Job)
     loaded.__setstate__((None, fields))
     assert loaded == job
+
+
+@pytest.mark.slow
+def test_published_table_fits_a_terminal(tmp_path):
+    pack.unpack(Path(__file__).parents[2] / "leaderboards/quickstart.tar.xz", tmp_path)
+    console = Console(width=80, record=True, file=io.StringIO())
+    console.print(report.render_terminal(report.load(tmp_path, "quickstart")))
+    text = console.export_text()
+    table = text[text.index("Six methods") : text.index("A demonstration")]
+    assert table.count("GRPO") == 1
+    assert len(table.splitlines()) <= 25

@@ -44,8 +44,9 @@ _MOST_LINES = 6
 def render_terminal(board: Leaderboard, *, details: bool = False) -> RenderableType:
     """Return what a console prints of the leaderboard: the table and the answer.
 
-    A table that is too wide is turned (a line an environment) or loses its intervals. If it still
-    does not fit, it is printed in several parts. ``details`` adds every note and warning.
+    A table that is too wide is turned (a line an environment) or loses its intervals, and a titled
+    one its ranks. If it still does not fit, it is printed in several parts. ``details`` adds every
+    note and warning.
     """
     standings = list(_standings(board))
     if standings and not details:
@@ -181,6 +182,12 @@ class _Headline:
                 if form.fits(console, options.max_width):
                     yield from (Text(printable(title), style="italic"), form)
                     return
+        unranked = _without_intervals(full.select(range(1, len(full.headers))))
+        form = fit_table("", unranked, always=len(unranked.headers))
+        if not self.details and form.fits(console, options.max_width):
+            title = f"{board.title} ({shown}the page has the ranks and intervals)"
+            yield from (Text(printable(title), style="italic"), form)
+            return
         yield Text(printable(with_intervals), style="italic")
         columns: list[int] = []
         for column in range(2, len(full.headers)):
