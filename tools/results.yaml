@@ -43,7 +43,7 @@ summaries:
   - suite: from-rewards
     text:
       en: |
-        **Warm start.** This linear policy, which pz adds to PriorZero and designed on ALFWorld, learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
+        **Warm start.** This linear policy is pz's addition to PriorZero. Designed on ALFWorld, it learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
         templated goals, listed commands and 50 turns. With human goals it wins {warm start alone @ ALFWorld, human goals} %.
 
         **Pretrained model.** [Taught with hindsight labels](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % without the list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
