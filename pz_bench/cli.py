@@ -106,7 +106,12 @@ def run(
     gpus: options.GpusOption = None,
     limit: Annotated[
         int | None,
-        typer.Option("--limit", metavar="N", min=1, help="Measure at most this many cells now."),
+        typer.Option(
+            "--limit",
+            metavar="N",
+            min=1,
+            help="Measure at most this many cells; exit with 3 if more remain.",
+        ),
     ] = None,
     retry_failed: options.RetryOption = False,
     fresh: options.FreshOption = None,

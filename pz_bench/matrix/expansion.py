@@ -175,7 +175,7 @@ def _find_lack(row: Row, env: str) -> str | None:
     if lack := catalog.missing(entry):
         return lack
     if not row.stand_in and (download := find_download(entry, row.env_kwargs)):
-        return f"Only its stand-in is here. Get the data: pz-envs data get {download.name}"
+        return f"Its real tasks are not here. Get them: pz-envs data get {download.name}"
     return None
 
 

@@ -33,6 +33,7 @@ from pz_bench.runner.limits import expected
 from pz_bench.runner.node import Node, Schedule
 from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
 from pz_bench.runner.refusals import explain_refusal
+from pz_bench.texttable import count
 from pz_envs.catalog import find
 
 _START_SECONDS, _TORCH_START_SECONDS = 2, 15
@@ -179,7 +180,8 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     table, rows = rows, []
     owed = sum(line.job.state == "owed" for line in cells)
     sums = _sum_unfinished(found, gpu_price)
-    further = f", with {sums['evaluations']} further evaluations" if sums["evaluations"] else ""
+    evaluations = sums["evaluations"]
+    further = f", with {count(evaluations, 'further evaluation')}" if evaluations else ""
     refused = sum(line.is_refused for line in cells)
     possible = " and can run" if refused else ""
     rows.append(
