@@ -80,7 +80,7 @@ def test_names_select_no_included_row(names, no_data):
 
 
 def test_plain_name_means_the_earlier_row(make_cell):
-    earlier = make_cell("grpo", "pz/NumberLine-v0", [1], model="mini")
+    earlier = make_cell("grpo", "pz/NumberLine-v0", [1], model="mini", train={"choose": True})
     later = make_cell("grpo", "pz/Math-v0", [1], model="mini-math")
     rows = {"grpo · mini": [earlier], "grpo, short": [replace(later, row_label="grpo, short")]}
     for name in ("grpo", "grpo · mini [choose]"):

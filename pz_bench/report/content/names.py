@@ -282,10 +282,11 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     That is a label as the table or the matrix has it, else a player, whose file may have its path.
     An object of a script also goes by its bare name, and by ``notebook.py:NAME``.
     """
-    # A table may leave this mark to a footnote once it has gained rows.
-    for label in (name, name.removesuffix(" [choose]")):
-        if label in rows:
-            return [label]
+    if name in rows:
+        return [name]
+    unmarked = name.removesuffix(" [choose]")  # a table that gains rows may footnote the mark
+    if any(map(_chooses, rows.get(unmarked, ()))):
+        return [unmarked]
     start = "sft+" if name.startswith("sft+") else ""
     algorithm = name.removeprefix(start)
     player = start + algorithms.short_name(algorithm)
