@@ -68,6 +68,17 @@ def _freeze_survivors() -> None:
     gc.freeze()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _ignore_earlier_mappings():
+    """A database that an earlier file has left open would rule out this file's dry runs."""
+    with pytest.MonkeyPatch.context() as patch:
+        if dry_run := sys.modules.get("pz_agents.sdk.dry_run"):
+            list_files = dry_run._list_mapped_files
+            earlier = list_files()
+            patch.setattr(dry_run, "_list_mapped_files", lambda: list_files() - earlier)
+        yield
+
+
 @pytest.fixture(scope="module")
 def no_plots():
     """Runs in this process draw no plots, which take longer than the rest of a small run."""

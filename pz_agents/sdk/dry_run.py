@@ -9,7 +9,6 @@ no retry loop sees an error. This guards against accidents; it is no sandbox for
 from __future__ import annotations
 
 import builtins
-import contextlib
 import gc
 import io
 import logging
@@ -25,6 +24,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from pz_envs._file_journal import stop_journal
+from pz_envs.datasets import _cache_path
 
 _LASTING = (
     *("os.remove", "os.rename", "os.rmdir", "os.truncate", "os.link", "os.symlink", "os.chmod"),
@@ -39,7 +39,7 @@ Finish = Callable[[object], NoReturn]
 
 def dry_run(work: Callable[[Finish], object], seconds: float) -> object:
     """Return the result of ``work``; None if it fails, takes too long, or needs an effect."""
-    if seconds <= 0 or _has_writable_mapping():
+    if seconds <= 0 or _list_mapped_files():
         return None
     reader, writer = Pipe(duplex=False)
 
@@ -73,14 +73,18 @@ def give_up(*_: object) -> NoReturn:
     os._exit(1)
 
 
-def _has_writable_mapping() -> bool:
-    """Return whether a fork could change a file through memory; only Linux tells."""
-    with contextlib.suppress(OSError):
-        for line in Path("/proc/self/maps").read_bytes().splitlines():
-            _, permissions, *_, path = line.split(maxsplit=5)
-            if permissions == b"rw-s" and not path.startswith(b"/dev/") and os.path.isfile(path):
-                return True
-    return False
+def _list_mapped_files() -> set[str]:
+    """Return the files that a fork could change through memory; only Linux tells.
+
+    The databases in pz's cache are left out. A fork connects to them anew, which ends it.
+    """
+    try:
+        lines = os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()
+    except OSError:
+        return set()
+    paths = {line.split(maxsplit=5)[-1] for line in lines if line.split()[1] == "rw-s"}
+    harmless = ("/dev/", os.path.realpath(_cache_path()) + "/")
+    return {path for path in paths if not path.startswith(harmless) and os.path.isfile(path)}
 
 
 def _isolate(result_descriptor: int) -> None:

@@ -24,9 +24,9 @@ from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout.evaluate import play_held_out
-from pz_agents.sdk import load_agent
+from pz_agents.sdk import dry_run, load_agent
 from pz_agents.sdk.changes import CHANGED, STATE_CHANGED, describe_change, watch_changes
-from pz_agents.sdk.dry_run import _has_writable_mapping
+from pz_envs.jericho.cache import CommandCache
 from tests.support.learning_agents import AGENTS
 from tests.support.strict_server import Refused, StrictServer
 
@@ -39,7 +39,7 @@ def few_repetitions(monkeypatch):
 @pytest.fixture(autouse=True)
 def no_mapped_files():
     """A database that an earlier test left to the collector would rule out every repetition."""
-    if _has_writable_mapping():
+    if dry_run._list_mapped_files():
         gc.collect()
 
 
@@ -81,6 +81,17 @@ def draw_unseen(agent, turn):
 def test_an_agent_with_memory_is_marked_at_any_concurrency(tmp_path, concurrency):
     (tmp_path / "mine.py").write_text(AGENTS)
     assert is_marked(load_agent(f"{tmp_path}/mine.py:Memo"), None, concurrency, episodes=66)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists mapped files")
+@pytest.mark.parametrize(
+    ("folder", "warning"), [("cache", CHANGED), ("own", STATE_CHANGED)], ids=["cache", "own"]
+)
+def test_only_a_foreign_database_stops_the_check(tmp_path, monkeypatch, folder, warning):
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
+    lists = CommandCache(tmp_path / folder / "commands.sqlite")
+    lists.put(b"state", ("look",))
+    assert check(Logging(lambda agent, turn: len(agent.log))) == warning
 
 
 def test_a_function_with_a_global_memory_is_marked(tmp_path):
