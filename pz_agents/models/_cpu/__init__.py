@@ -138,20 +138,23 @@ def _is_lora(module: Any) -> bool:
 
 def uses_integers(network: Any) -> bool:
     """Return whether the sampler multiplies in 16-bit integers for a supported network."""
-    return network.config.hidden_size >= INTEGER_WIDTH and has_fast_integers()
+    return _is_rounded(network.config.hidden_size)
+
+
+def _is_rounded(width: int) -> bool:
+    return width >= INTEGER_WIDTH and has_fast_integers()
 
 
 def sampler_bytes(parameters: int, width: int) -> int:
     """Return the size of the sampler's copy of a Llama or Qwen network; 0 if it makes none."""
     if not is_enabled() or width < LEAST_WIDTH or parameters > MOST_WEIGHTS:
         return 0
-    return parameters * (2 if width >= INTEGER_WIDTH and has_fast_integers() else 4)
+    return parameters * (2 if _is_rounded(width) else 4)
 
 
 def rounded_bytes(parameters: int, width: int) -> int:
     """Return the size of the integer weights that a learner keeps below an adapter, if any."""
-    rounds = width >= INTEGER_WIDTH and has_fast_integers()
-    return 4 * parameters if rounds and parameters <= MOST_ROUNDED_WEIGHTS else 0
+    return 4 * parameters if _is_rounded(width) and parameters <= MOST_ROUNDED_WEIGHTS else 0
 
 
 def rounding_gap(network: Any) -> float:
