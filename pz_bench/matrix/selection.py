@@ -81,6 +81,13 @@ class Selection:
         own = self.matrix._drop_included()
         return self.cells if own.rows == self.matrix.rows else _expand(own, self.trainings_of)
 
+    @cached_property
+    def _included_cells(self) -> list[CellSpec]:
+        if self._own_cells is self.cells:
+            return []
+        own = {spec.model_dump_json() for spec in self._own_cells}
+        return [spec for spec in self.cells if spec.model_dump_json() not in own]
+
     @property
     def has_names(self) -> bool:
         """Whether any algorithm, environment or model is named."""
@@ -121,11 +128,7 @@ class Selection:
             return list(self.cells), []
         cells = [*self._own_cells, *self.added]
         chosen, others = select(cells, self.algorithms, self.environments, self.models)
-        return chosen, [*others, *self._list_included()]
-
-    def _list_included(self) -> list[CellSpec]:
-        own = {spec.model_dump_json() for spec in self._own_cells}
-        return [spec for spec in self.cells if spec.model_dump_json() not in own]
+        return chosen, [*others, *self._included_cells]
 
     def list_unused(self, selected: Sequence[CellSpec]) -> Iterator[str]:
         """Yield a line for each thing that the user named and that reaches no cell."""
@@ -145,7 +148,7 @@ class Selection:
         describe_splits([spec for spec in specs if spec.env == QUESTIONS_ENV])  # checks every row
         labels = label_cells(self.matrix)
         jobs = runner.plan(runs, specs, retry_failed=retry_failed)
-        included = {spec.model_dump_json() for spec in self._list_included()}
+        included = {spec.model_dump_json() for spec in self._included_cells}
         for job in jobs:
             key = job.spec.model_dump_json()
             job.row_label, job.is_first = labels.get(key, Labels()).row, key in included

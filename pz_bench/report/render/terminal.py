@@ -182,12 +182,13 @@ class _Headline:
                 if form.fits(console, options.max_width):
                     yield from (Text(printable(title), style="italic"), form)
                     return
-        unranked = _without_intervals(full.select(range(1, len(full.headers))))
-        form = fit_table("", unranked, always=len(unranked.headers))
-        if not self.details and form.fits(console, options.max_width):
-            title = f"{board.title} ({shown}the page has the ranks and intervals)"
-            yield from (Text(printable(title), style="italic"), form)
-            return
+        if not self.details:
+            unranked = _without_intervals(full.select(range(1, len(full.headers))))
+            form = fit_table("", unranked, always=len(unranked.headers))
+            if form.fits(console, options.max_width):
+                title = f"{board.title} ({shown}the page has the ranks and intervals)"
+                yield from (Text(printable(title), style="italic"), form)
+                return
         yield Text(printable(with_intervals), style="italic")
         columns: list[int] = []
         for column in range(2, len(full.headers)):
