@@ -116,7 +116,8 @@ def read_suite(runs: Path, name: str) -> Suite:
         return parse_file(path, _parse_suite)
     except (OSError, ValueError, TypeError, KeyError, ConfigError) as error:
         raise DataError(
-            f"{path} cannot be read ({error}). To write it anew, run its matrix again."
+            f"{path} cannot be read ({error}). Move it away and run its matrix again, which keeps "
+            "the finished cells."
         ) from None
 
 

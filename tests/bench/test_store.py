@@ -213,6 +213,13 @@ def test_a_suite_that_is_not_there_is_named_with_the_nearest(tmp_path):
             store.write_suite(tmp_path, Suite(name))
 
 
+def test_broken_suite_must_be_moved_away(tmp_path):
+    store.write_suite(tmp_path, Suite("starter"))
+    store.suite_path(tmp_path, "starter").write_text("{}")
+    with pytest.raises(DataError, match="Move it away and run its matrix again"):
+        store.read_suite(tmp_path, "starter")
+
+
 def test_cells_added_by_hand_join_a_suite_and_survive_its_matrix(tmp_path):
     mine = replace(suite_cell(0), spec=SPEC.model_copy(update={"algorithm": "mine"}), added=True)
     matrix = Suite("s", "S", (suite_cell(0), suite_cell(1)))
