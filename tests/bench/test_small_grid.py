@@ -2,6 +2,7 @@
 
 import io
 import shutil
+import subprocess
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from pz_bench.runner.node import Schedule, find_node
 from pz_bench.runner.play_settings import describe_differences
 from pz_bench.store import pack
 
+ROOT = Path(__file__).parents[2]
 LANGUAGE_METHODS = {"priorzero", "grpo", "opmd", "raft", "r3l"}
 
 
@@ -30,6 +32,12 @@ def no_data(tmp_path, monkeypatch):
 def plan(name, runs):
     selection = Selection(load_matrix(name), built_in=True, trainings_of=name)
     return selection.plan_jobs(runs, selection.cells, False, ())
+
+
+def test_make_bench_runs_this_matrix():
+    command = ["make", "--dry-run", "--no-print-directory", "bench"]
+    recipe = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    assert "pz-bench run --matrix small-grid --suite quickstart " in recipe
 
 
 def test_six_methods_need_no_download(no_data):
@@ -99,7 +107,7 @@ def test_job_pickled_without_is_first_loads(no_data, tmp_path):
 
 @pytest.mark.slow
 def test_published_table_fits_a_terminal(tmp_path):
-    pack.unpack(Path(__file__).parents[2] / "leaderboards/quickstart.tar.xz", tmp_path)
+    pack.unpack(ROOT / "leaderboards/quickstart.tar.xz", tmp_path)
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(report.render_terminal(report.load(tmp_path, "quickstart")))
     text = console.export_text()
