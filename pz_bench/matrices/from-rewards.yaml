@@ -55,8 +55,7 @@ tables:
       only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
       the nearest instruction of training, by a pretrained encoder or by letter trigrams. They have
       no rank, since each seed's agent is given another run as its setting. SmolLM2 plays the first
-      50 games, and sees no list. Its published cell is of a run with fewer lessons and another
-      optimizer.
+      50 games, and sees no list.
   - title: Experiments in ScienceWorld
     columns: ["ScienceWorld, experiments"]
     training: true
