@@ -34,6 +34,11 @@ def plan(name, runs):
     return selection.plan_jobs(runs, selection.cells, False, ())
 
 
+def select(matrix, **names):
+    options = dict.fromkeys(["agents", "envs", "data", "episodes", "models", "seeds", "overrides"])
+    return read_options(matrix=matrix, suite=None, prices=None, **options | names)
+
+
 def test_make_bench_runs_this_matrix():
     command = ["make", "--dry-run", "--no-print-directory", "bench"]
     recipe = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
@@ -80,11 +85,17 @@ def test_its_cells_come_first(name, no_data, tmp_path):
     "names", [{"agents": ["opmd"]}, {"agents": ["grpo"], "envs": ["pz/Countdown-v0"]}]
 )
 def test_names_select_no_included_row(names, no_data):
-    options = dict.fromkeys(["agents", "envs", "data", "episodes", "models", "seeds", "overrides"])
-    selection = read_options(matrix="starter", suite=None, prices=None, **options | names)
+    selection = select("starter", **names)
     chosen, others = selection.split_cells()
     assert chosen == selection.added
     assert len(others) == len(selection.cells)
+
+
+@pytest.mark.parametrize("model", ["mini", "tiny"])
+def test_model_selects_no_included_row(model, no_data):
+    chosen, _ = select("quickstart", models=[model]).split_cells()
+    assert model in {cell.model for cell in chosen}
+    assert "pz/Math-v0" not in {cell.env for cell in chosen}
 
 
 def test_plain_name_means_the_earlier_row(make_cell):
