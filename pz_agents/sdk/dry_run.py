@@ -76,14 +76,15 @@ def give_up(*_: object) -> NoReturn:
 def _list_mapped_files() -> set[str]:
     """Return the files that a fork could change through memory; only Linux tells.
 
-    The databases in pz's cache are left out. A fork connects to them anew, which ends it.
+    Jericho's cached lists are left out. A fork connects to their databases anew, which ends it.
     """
     try:
-        lines = os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()
+        lines = Path("/proc/self/maps").read_bytes().splitlines()
     except OSError:
         return set()
-    paths = {line.split(maxsplit=5)[-1] for line in lines if line.split()[1] == "rw-s"}
-    harmless = ("/dev/", os.path.realpath(_cache_path()) + "/")
+    mappings = (line.split(maxsplit=5) for line in lines)
+    paths = {os.fsdecode(path) for _, permissions, *_, path in mappings if permissions == b"rw-s"}
+    harmless = ("/dev/", os.path.realpath(_cache_path() / "jericho") + "/")
     return {path for path in paths if not path.startswith(harmless) and os.path.isfile(path)}
 
 

@@ -85,10 +85,10 @@ def test_an_agent_with_memory_is_marked_at_any_concurrency(tmp_path, concurrency
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists mapped files")
 @pytest.mark.parametrize(
-    ("folder", "warning"), [("cache", CHANGED), ("own", STATE_CHANGED)], ids=["cache", "own"]
+    ("folder", "warning"), [("jericho", CHANGED), ("own", STATE_CHANGED)], ids=["pz", "own"]
 )
 def test_only_a_foreign_database_stops_the_check(tmp_path, monkeypatch, folder, warning):
-    monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
     lists = CommandCache(tmp_path / folder / "commands.sqlite")
     lists.put(b"state", ("look",))
     assert check(Logging(lambda agent, turn: len(agent.log))) == warning
