@@ -163,6 +163,22 @@ def test_the_time_left_counts_pending_cells_at_the_speed_so_far(tmp_path):
     assert "2:55 left in all" in text.getvalue()
 
 
+def test_slow_evaluation_does_not_scale_trainings(tmp_path):
+    evaluation, training = runner.plan(tmp_path, expand(load_matrix({"rows": [RANDOM, TRAINED]})))
+    evaluation.state, evaluation.seconds = "done", 1.0
+    expected = TimeLeft()([evaluation, training])
+    evaluation.seconds = 100.0
+    assert TimeLeft()([evaluation, training]) == expected
+
+
+def test_time_left_ignores_stored_cells(tmp_path):
+    matrix = load_matrix({"rows": TRAINED, "seeds": [0, 1, 2]})
+    stored, ended, pending = runner.plan(tmp_path, expand(matrix))
+    stored.state = "done"
+    ended.state, ended.seconds = "done", 100.0
+    assert TimeLeft()([stored, ended, pending]) == pytest.approx(100)
+
+
 def draw_run(jobs, width):
     console = Console(file=io.StringIO(), width=width, height=30)
     console.print(status._frame_run(Path("absent"), jobs, console.width, console.height))
