@@ -48,7 +48,8 @@ _MAX_TEXT_BYTES = 2**22
 
 _DATE_OR_TIME = re.compile(
     rb"""\d\d?:\d\d (:\d\d)? (\s?[AaPp][Mm])?                         # 9:05 PM
-    | 20\d\d ([-/._]?\d\d){2} ([-T_\ ]?\d\d ([-_:]?\d\d){0,2})?      # 2026-12-31, 20261231_2105
+    | (?<!\d)                                                        # not within a Unix time
+      20\d\d ([-/._]?\d\d){2} ([-T_\ ]?\d\d ([-_:]?\d\d){0,2})?      # 2026-12-31, 20261231_2105
     | \d\d?[-/.]\d\d?[-/.](20)?\d\d                                  # 31.12.2026
     | (\d\d?\ )? (Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)[a-z]* (,?\ +\d+\b(?!:))+
     | (Mon|Tues?|Wed(nes)?|Thu(rs)?|Fri|Sat(ur)?|Sun)(day)?\b""",

@@ -129,6 +129,15 @@ def test_clock_is_no_shared_memory(name, monkeypatch):
     assert describe_change(agent) == SHARED
 
 
+def test_unix_time_is_no_date(monkeypatch):
+    monkeypatch.setenv("NOW", "1798961999.123456")
+    agent = watch_changes(freeze("SavesClock"), None)
+    # From "20" on, the next two have the form of a date with its hour.
+    monkeypatch.setenv("NOW", "1798962001.123456")
+    monkeypatch.setattr("time.sleep", lambda _: monkeypatch.setenv("NOW", "1798962003.123456"))
+    assert not describe_change(agent)
+
+
 @pytest.mark.slow
 def test_test_episodes_reach_neither_this_run_nor_the_next():
     verdict = run("SavesGlobal", verdict_episodes=4).verdict
