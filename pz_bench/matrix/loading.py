@@ -55,7 +55,11 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     Raises:
         ConfigError: a key or value is wrong; unknown keys come with the nearest right one.
     """
-    if values.get("include") == _SMALL_GRID:
+    if "include" in values:
+        if values["include"] != _SMALL_GRID:
+            raise ConfigError(
+                f"{source}: `include` takes only `{_SMALL_GRID}`, not `{values['include']}`"
+            )
         values = _include_small_grid(values)
     for override in spell_overrides(overrides):
         values = apply_override(values, override)

@@ -18,6 +18,7 @@ from pz_bench.runner import Job, first_owed
 from pz_bench.runner.node import Schedule, find_node
 from pz_bench.runner.play_settings import describe_differences
 from pz_bench.store import pack
+from pz_envs.errors import ConfigError
 
 ROOT = Path(__file__).parents[2]
 LANGUAGE_METHODS = {"priorzero", "grpo", "opmd", "raft", "r3l"}
@@ -68,6 +69,11 @@ def test_stand_in_is_left_out(no_data):
 def test_optional_row_plays_a_stand_in_by_default(no_data):
     row = {"algorithms": ["random"], "environments": ["pz/ALFWorld-v0"], "optional": True}
     assert len(expand(load_matrix({"rows": [row]}))) == 1
+
+
+def test_include_rejects_another_matrix():
+    with pytest.raises(ConfigError, match="`include` takes only `small-grid`, not `grid`"):
+        load_matrix({"include": "grid"})
 
 
 @pytest.mark.parametrize("name", ["quickstart", "starter"])
