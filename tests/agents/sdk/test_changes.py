@@ -85,11 +85,11 @@ def test_an_agent_with_memory_is_marked_at_any_concurrency(tmp_path, concurrency
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists mapped files")
 @pytest.mark.parametrize(
-    ("folder", "warning"), [("jericho", CHANGED), ("own", STATE_CHANGED)], ids=["pz", "own"]
+    ("is_foreign", "warning"), [(False, CHANGED), (True, STATE_CHANGED)], ids=["pz", "own"]
 )
-def test_only_a_foreign_database_stops_the_check(tmp_path, monkeypatch, folder, warning):
+def test_only_a_foreign_database_stops_the_check(tmp_path, monkeypatch, is_foreign, warning):
     monkeypatch.setenv("PZ_CACHE", str(tmp_path))
-    lists = CommandCache(tmp_path / folder / "commands.sqlite")
+    lists = CommandCache(tmp_path / "own/commands.sqlite" if is_foreign else None)
     lists.put(b"state", ("look",))
     assert check(Logging(lambda agent, turn: len(agent.log))) == warning
 
