@@ -55,30 +55,35 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     Raises:
         ConfigError: a key or value is wrong; unknown keys come with the nearest right one.
     """
-    if "include" in values:
-        if values["include"] != _SMALL_GRID:
-            raise ConfigError(
-                f"{source}: `include` takes only `{_SMALL_GRID}`, not `{values['include']}`"
-            )
-        values = _include_small_grid(values)
-    for override in spell_overrides(overrides):
-        values = apply_override(values, override)
-    return parse_settings(Matrix, values, source)
+    spelled = list(spell_overrides(overrides))
+    own = {key: value for key, value in values.items() if key != "include"}
+    for override in spelled:
+        own = apply_override(own, override)
+    matrix = parse_settings(Matrix, own, source)
+    if "include" not in values:
+        return matrix
+    if values["include"] != _SMALL_GRID:
+        raise ConfigError(
+            f"{source}: `include` takes only `{_SMALL_GRID}`, not `{values['include']}`"
+        )
+    # Any other override is written for the matrix's own rows and tables, and may not fit these.
+    if all(override.startswith(("seeds=", "episodes=")) for override in spelled):
+        return _include(matrix, load_matrix(_SMALL_GRID, spelled))
+    return matrix
 
 
-def _include_small_grid(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a matrix that leads with the table of ``small-grid``.
+def _include(matrix: Matrix, other: Matrix) -> Matrix:
+    """Return a matrix that leads with the tables of ``other``.
 
     Those rows come last, as stored cells are found by their row's number.
     """
-    small = read_settings_file(_locate(_SMALL_GRID))
-    included = [{**row, "included": True} for row in small["rows"]]
-    return {
-        **{key: value for key, value in values.items() if key != "include"},
-        "rows": [*_entries(values, "rows"), *included],
-        "tables": [*small["tables"], *_entries(values, "tables")],
-        "display_names": small["display_names"] | values.get("display_names", {}),
+    included = (row.model_copy(update={"included": True}) for row in other.rows)
+    merged = {
+        "rows": (*matrix.rows, *included),
+        "tables": (*other.tables, *matrix.tables),
+        "display_names": {**other.display_names, **matrix.display_names},
     }
+    return matrix.model_copy(update=merged)
 
 
 def spell_overrides(overrides: Overrides, prefix: str = "") -> Iterator[str]:

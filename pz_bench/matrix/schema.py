@@ -116,8 +116,8 @@ class Row(SeededSettings):
     """No entry of `adjust` changes this row."""
 
     included: bool = False
-    """Set in the rows that `include: small-grid` adds. They are measured first, and `-a`, `-e` and
-    `--model` do not select them."""
+    """Set in the rows that `include: small-grid` adds. They are measured first, and `-a`, `-e`,
+    `--model` and `--set` leave them out."""
 
     @pydantic.field_validator("files")
     @classmethod

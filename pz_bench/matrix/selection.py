@@ -246,7 +246,7 @@ def _load_with_models(
     if not models or has_models(matrix._drop_included(), models, envs):
         return matrix, changes, models
     changes = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"]
-    return load_matrix(source, changes)._drop_included(), changes, []
+    return load_matrix(source, changes), changes, []
 
 
 def _tasks_of_file(path: str) -> dict[str, Any]:

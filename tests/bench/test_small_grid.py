@@ -22,6 +22,7 @@ from pz_envs.errors import ConfigError
 
 ROOT = Path(__file__).parents[2]
 LANGUAGE_METHODS = {"priorzero", "grpo", "opmd", "raft", "r3l"}
+ROW = {"algorithms": ["random"], "environments": ["pz/NumberLine-v0"]}
 
 
 @pytest.fixture
@@ -71,9 +72,14 @@ def test_optional_row_plays_a_stand_in_by_default(no_data):
     assert len(expand(load_matrix({"rows": [row]}))) == 1
 
 
+def test_include_keeps_a_single_row():
+    matrix = load_matrix({"include": "small-grid", "rows": ROW})
+    assert matrix._drop_included().rows == load_matrix({"rows": ROW}).rows
+
+
 def test_include_rejects_another_matrix():
     with pytest.raises(ConfigError, match="`include` takes only `small-grid`, not `grid`"):
-        load_matrix({"include": "grid"})
+        load_matrix({"include": "grid", "rows": ROW})
 
 
 @pytest.mark.parametrize("name", ["quickstart", "starter"])
@@ -102,6 +108,29 @@ def test_model_selects_no_included_row(model, no_data):
     chosen, _ = select("quickstart", models=[model]).split_cells()
     assert model in {cell.model for cell in chosen}
     assert "pz/Math-v0" not in {cell.env for cell in chosen}
+
+
+@pytest.mark.parametrize(
+    "override", ["algorithms=[random]", "environments=[pz/Sokoban-v0]", "tables.0.title=Mine"]
+)
+def test_override_leaves_the_included_matrix_out(override, no_data):
+    matrix = load_matrix("quickstart", [override])
+    assert matrix.rows == matrix._drop_included().rows
+    assert matrix.tables[0].columns == ("Sokoban 6×6",)
+
+
+def test_other_algorithms_keep_todays_quickstart(no_data):
+    assert not select("quickstart", overrides=["algorithms=[random]"]).is_old
+
+
+def test_other_model_leaves_the_included_table_out(no_data):
+    matrix = select("quickstart", models=["tiny"]).matrix
+    assert load_matrix("small-grid").tables[0] not in matrix.tables
+
+
+def test_seeds_and_episodes_reach_included_rows(no_data):
+    cells = select("starter", seeds="7", episodes="3").cells
+    assert {(cell.seed, cell.episodes) for cell in cells if cell.env == "pz/Math-v0"} == {(7, 3)}
 
 
 def test_plain_name_means_the_earlier_row(make_cell):
