@@ -50,13 +50,14 @@ class Policy(nn.Module):
         is_legacy: whether the networks are those of pz 0.4.0.
     """
 
+    known_wins: KnownWins = {}  # noqa: RUF012 - never changed in place; also for pickles of 0.9.0
+
     def __init__(self, settings: PlannerSettings, text_prior: TextPrior | None = None) -> None:
         super().__init__()
         self._settings, self._text_prior = settings, text_prior
         self.words, self.classes = Vocabulary(), Classes()
         self.profile = Profile(remembers=settings.memory == "always")
         self.route: Route = []
-        self.known_wins: KnownWins = {}
         self._build(is_legacy=False)
 
     @property

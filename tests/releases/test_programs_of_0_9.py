@@ -1,0 +1,42 @@
+"""Pickles of release 0.9.0."""
+
+import copy
+from dataclasses import fields
+
+import cloudpickle
+import pytest
+
+from pz_agents import load_agent, train
+from pz_agents.acting.warm_start.policy import WarmPolicy
+from pz_agents.planner.policy import Policy
+from pz_agents.planner.profile import Profile
+from pz_envs import make_env
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("world_model", ["latent", "text"])
+def test_pickled_agent_plays(world_model, tmp_path, monkeypatch, no_plots):
+    def get_old_state(policy):
+        return {k: v for k, v in vars(policy).items() if k not in ("is_prior", "known_wins")}
+
+    def get_old_fields(profile):
+        return [getattr(profile, f.name) for f in fields(profile) if f.name != "win_rate"]
+
+    train(
+        algorithm="priorzero",
+        env="pz/NumberLine-v0",
+        preset="recommended",
+        world_model=world_model,
+        steps=2,
+        warm_start={"steps": 2},
+        verdict_episodes=0,
+        out=tmp_path,
+    )
+    agent = load_agent(str(tmp_path), kwargs={"simulations": 8})
+    with monkeypatch.context() as patch:
+        patch.setattr(WarmPolicy, "__getstate__", get_old_state)
+        patch.setattr(Policy, "__getstate__", get_old_state)
+        patch.setattr(Profile, "__getstate__", get_old_fields)
+        pickled = cloudpickle.dumps(agent)
+    turn = make_env("pz/NumberLine-v0", admissible_commands=True).reset(seed=1)
+    assert copy.deepcopy(cloudpickle.loads(pickled))(*turn) == agent(*turn)
