@@ -116,11 +116,11 @@ class PlayRecord(Settings):
         return {name: value for name, value in values.items() if value is not None}
 
     def with_finite_tasks(self) -> PlayRecord:
-        """Return the record without `draw=task`, under which a game's tasks have no end."""
+        """Return the record without ScienceWorld's `draw=task`, whose tasks have no end."""
         environments = {}
         for env, play in self.environments.items():
             kwargs = dict(play.env_kwargs)
-            if kwargs.get("draw") == "task":
+            if self._is_same_env(env, "pz/ScienceWorld-v0") and kwargs.get("draw") == "task":
                 del kwargs["draw"]
             environments[env] = play.model_copy(update={"env_kwargs": kwargs})
         return self.model_copy(update={"environments": environments})
