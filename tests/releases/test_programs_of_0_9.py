@@ -1,6 +1,5 @@
 """Pickles of release 0.9.0."""
 
-import copy
 from dataclasses import fields
 
 import cloudpickle
@@ -38,5 +37,6 @@ def test_pickled_agent_plays(world_model, tmp_path, monkeypatch, no_plots):
         patch.setattr(Policy, "__getstate__", get_old_state)
         patch.setattr(Profile, "__getstate__", get_old_fields)
         pickled = cloudpickle.dumps(agent)
+    pickled_again = cloudpickle.dumps(cloudpickle.loads(pickled))
     turn = make_env("pz/NumberLine-v0", admissible_commands=True).reset(seed=1)
-    assert copy.deepcopy(cloudpickle.loads(pickled))(*turn) == agent(*turn)
+    assert cloudpickle.loads(pickled_again)(*turn) == agent(*turn)
