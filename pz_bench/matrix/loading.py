@@ -13,6 +13,7 @@ from pz_agents.config import parse_settings
 from pz_agents.config.files import SUFFIXES, read_settings_file, read_settings_value
 from pz_agents.training.configure.presets import merge_settings
 from pz_bench.matrix.schema import Matrix, Row
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError, did_you_mean
 
 BUILT_IN = Path(__file__).parents[1] / "matrices"
@@ -69,6 +70,10 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     # Any other override is written for the matrix's own rows and tables, and may not fit these.
     if all(override.startswith(("seeds=", "episodes=")) for override in spelled):
         return _include(matrix, load_matrix(_SMALL_GRID, spelled))
+    warn_once(
+        f"{source}: the rows of `{_SMALL_GRID}` are left out. Only their `seeds` and `episodes` "
+        "can be changed"
+    )
     return matrix
 
 
@@ -154,7 +159,9 @@ def apply_override(values: Mapping[str, Any], override: str) -> dict[str, Any]:
 def _entries(values: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
     """Return the mappings in the list at ``key``; validation reports anything else there."""
     items = values.get(key)
-    return [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
+    if not isinstance(items, list | tuple):
+        return []
+    return [item for item in items if isinstance(item, dict)]
 
 
 def _locate(source: str) -> Path:

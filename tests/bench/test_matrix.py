@@ -162,6 +162,11 @@ def test_set_reaches_the_matrix_a_row_or_every_row(tmp_path):
     assert changed[0].env_kwargs == {"tries": 7, "numbers": [3]}
 
 
+def test_override_reaches_a_tuple_of_rows():
+    rows = ({"algorithms": ["random"], "environments": ["pz/NumberLine-v0"]},)
+    assert load_matrix({"rows": rows}, ["episodes=2"]).rows[0].episodes == 2
+
+
 @pytest.mark.parametrize(
     ("override", "message"),
     [

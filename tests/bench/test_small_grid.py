@@ -18,6 +18,7 @@ from pz_bench.runner import Job, first_owed
 from pz_bench.runner.node import Schedule, find_node
 from pz_bench.runner.play_settings import describe_differences
 from pz_bench.store import pack
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
 ROOT = Path(__file__).parents[2]
@@ -117,6 +118,12 @@ def test_override_leaves_the_included_matrix_out(override, no_data):
     matrix = load_matrix("quickstart", [override])
     assert matrix.rows == matrix._drop_included().rows
     assert matrix.tables[0].columns == ("Sokoban 6×6",)
+
+
+def test_left_out_matrix_gets_a_warning(caplog):
+    warn_once.cache_clear()
+    load_matrix({"include": "small-grid", "rows": ROW}, ["title=Mine"])
+    assert "the rows of `small-grid` are left out" in caplog.text
 
 
 def test_other_algorithms_keep_todays_quickstart(no_data):
