@@ -54,6 +54,8 @@ def run(name, words):
 )
 def test_a_command_is_rehearsed_as_it_starts(page, line, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
+    # Offline, a cached tokenizer is enough to rehearse but not to train.
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
     for snippet in snippets(page) if page else ():
         words = command(snippet, tmp_path)  # writes the files that the page names
         if (
