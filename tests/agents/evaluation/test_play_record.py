@@ -164,8 +164,10 @@ def test_eval_shows_progress_and_says_early_that_replies_never_end(monkeypatch):
 
 
 def test_all_tasks_drop_the_endless_draw():
-    kwargs = {"pz/ScienceWorld-v0": {"draw": "task", "task": "boil"}, "Mine-v0": {"draw": "task"}}
+    kwargs = {"pz/ScienceWorld-v0": {"draw": "task", "task": "boil"}, "pz/WebShop-v0": {"draw": 1}}
+    kwargs["Mine-v0"] = {"draw": "task"}
     record = PlayRecord(environments={env: {"env_kwargs": kw} for env, kw in kwargs.items()})
     finite = record.with_finite_tasks()
     assert finite.in_env("pz/ScienceWorld-v0").env_kwargs == {"task": "boil"}
+    assert finite.in_env("pz/WebShop-v0") == record.in_env("pz/WebShop-v0")
     assert finite.in_env("Mine-v0").env_kwargs == {"draw": "task"}
