@@ -19,6 +19,12 @@ from pz_envs.errors import ConfigError, did_you_mean
 BUILT_IN = Path(__file__).parents[1] / "matrices"
 _SMALL_GRID = "small-grid"
 
+_SHARED_OVERRIDES = ("seeds=", "episodes=")
+"""The overrides that apply to an included matrix too."""
+
+_LOCAL_OVERRIDES = ("rows.", "adjust.", "name=", "title=", "question=", "answer=")
+"""The overrides that cannot reach an included matrix."""
+
 Overrides = Sequence[str | Mapping[str, Any]] | Mapping[str, Any]
 
 
@@ -67,9 +73,10 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
         raise ConfigError(
             f"{source}: `include` takes only `{_SMALL_GRID}`, not `{values['include']}`"
         )
+    shared = [override for override in spelled if not override.startswith(_LOCAL_OVERRIDES)]
+    if all(override.startswith(_SHARED_OVERRIDES) for override in shared):
+        return _include(matrix, load_matrix(_SMALL_GRID, shared))
     # Any other override is written for the matrix's own rows and tables, and may not fit these.
-    if all(override.startswith(("seeds=", "episodes=")) for override in spelled):
-        return _include(matrix, load_matrix(_SMALL_GRID, spelled))
     warn_once(
         f"{source}: the rows of `{_SMALL_GRID}` are left out. Only their `seeds` and `episodes` "
         "can be changed"

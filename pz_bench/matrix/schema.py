@@ -116,8 +116,8 @@ class Row(SeededSettings):
     """No entry of `adjust` changes this row."""
 
     included: bool = False
-    """Set in the rows that `include: small-grid` adds. They are measured first, and `-a`, `-e`,
-    `--model` and `--set` leave them out."""
+    """Set in the rows that `include: small-grid` adds. They are measured first. `-a`, `-e` and
+    `--model` leave them out, and so does a `--set` for all rows, but for seeds and episodes."""
 
     @pydantic.field_validator("files")
     @classmethod

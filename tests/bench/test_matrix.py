@@ -228,7 +228,7 @@ def test_row_with_a_warm_start_takes_another_preset(name, number):
 
 def test_starter_label_changes_no_cell():
     labelled = load_matrix("starter", ["rows.2.label=mine", "rows.7.label=mine"])
-    assert expand(labelled) == expand_own_rows("starter")
+    assert expand(labelled) == expand(load_matrix("starter"))
 
 
 def test_exclude_takes_a_row_label():

@@ -120,9 +120,17 @@ def test_override_leaves_the_included_matrix_out(override, no_data):
     assert matrix.tables[0].columns == ("Sokoban 6×6",)
 
 
+@pytest.mark.parametrize("override", ["rows.0.episodes=2", "adjust.0.max_turns=3", "title=Mine"])
+def test_local_override_keeps_the_included_matrix(override):
+    matrix = load_matrix("quickstart", [override, "episodes=5"])
+    included = [row for row in matrix.rows if row.included]
+    plain = load_matrix("quickstart", ["episodes=5"])
+    assert included == [row for row in plain.rows if row.included] != []
+
+
 def test_left_out_matrix_gets_a_warning(caplog):
     warn_once.cache_clear()
-    load_matrix({"include": "small-grid", "rows": ROW}, ["title=Mine"])
+    load_matrix({"include": "small-grid", "rows": ROW}, ["max_turns=3"])
     assert "the rows of `small-grid` are left out" in caplog.text
 
 
