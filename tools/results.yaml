@@ -32,30 +32,30 @@ summaries:
         {table}
 
         [`--matrix grid`](leaderboards/grid.md): means of three seeds. Except in Zork, models of 1 M weights first imitated a teacher, a weak one in the last three games.
-        UniZero starts from scratch.
-        PriorZero's learned heads and loop penalty earn most of its gain, and MCTS nothing measurable.
+        UniZero starts from scratch. ALFWorld's hand rule steers the initial model.
+        pz adds learned heads and a loop penalty to PriorZero. They earn most of its gain, and MCTS nothing measurable.
         Zork is scored in its training game, where directed exploration, which RL lacks, earns the points.
-        The first four games list their commands. In the others, PriorZero samples nine replies, and RL gets 24 times the episodes. In math, R3L never retries.
+        The first four games list their commands. In the others, PriorZero samples nine replies, and RL gets 24 times the episodes. In math and Zork, R3L never retries.
       zh: |
         {table}
 
-        [`--matrix grid`](leaderboards/grid.md)：三个随机种子的均值；初始模型约有一百万个参数，除 Zork 外均先模仿过教师，后三个游戏的教师较弱；UniZero 从零开始。PriorZero 的提升主要来自学到的预测头和循环惩罚，MCTS 没有可测的贡献。Zork 在训练所用的同一个游戏中评分，分数来自定向探索，而 RL 没有这种探索。前四个游戏列出可用命令；在其余两个中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。在数学题中，R3L 从不重试。
+        [`--matrix grid`](leaderboards/grid.md)：三个随机种子的均值；初始模型约有一百万个参数，除 Zork 外均先模仿过教师，后三个游戏的教师较弱；UniZero 从零开始。ALFWorld 的手写规则作用于初始模型。PriorZero 的提升主要来自 pz 添加的预测头和循环惩罚，MCTS 没有可测的贡献。Zork 在训练所用的同一个游戏中评分，分数来自定向探索，而 RL 没有这种探索。前四个游戏列出可用命令；在其余两个中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。在数学题和 Zork 中，R3L 从不重试。
   - suite: from-rewards
     text:
       en: |
         **Warm start.** This linear policy is pz's addition to PriorZero. Designed on ALFWorld, it learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
         templated goals, listed commands and 50 turns. With human goals it wins {warm start alone @ ALFWorld, human goals} %.
 
-        **Pretrained model.** [Taught with hindsight labels](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % without the list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
+        **Pretrained model.** Taught by a linear policy [with hindsight labels](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % with templated goals and no list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
 
         **Search.** Planning in pz's text world model wins {priorzero @ Sokoban 6×6} % of new one-box 6×6 rooms in Sokoban, where it was tuned. The same run
-        wins {blind, 256 @ Sokoban 6×6} % with blind search, and {no search @ Sokoban 6×6} % with none. UniZero's latent model wins {latent model @ Sokoban 6×6} %.
+        wins {blind, 256 @ Sokoban 6×6} % with a longer blind search, and {no search @ Sokoban 6×6} % with none. UniZero's latent model wins {latent model @ Sokoban 6×6} %.
       zh: |
         **热启动。** 这个线性策略是 pz 为 PriorZero 添加的，在 ALFWorld 上设计，[只靠奖励](leaderboards/from-rewards.md)就能赢下其未见游戏的 {warm start alone @ ALFWorld unseen} %；条件是模板生成的目标、列出的命令和 50 个回合。换成人写的目标后，胜率为 {warm start alone @ ALFWorld, human goals} %。
 
-        **预训练模型。** [用事后重标注（hindsight）教学](docs/guides/priorzero.md#teach-a-model-without-demonstrations)后，SmolLM2-135M 不看命令列表的胜率为 {SmolLM2 taught @ ALFWorld unseen} %；教学前为 {SmolLM2 untaught @ ALFWorld unseen} %。
+        **预训练模型。** 由线性策略[用事后重标注（hindsight）教学](docs/guides/priorzero.md#teach-a-model-without-demonstrations)后，SmolLM2-135M 在模板目标下不看命令列表的胜率为 {SmolLM2 taught @ ALFWorld unseen} %；教学前为 {SmolLM2 untaught @ ALFWorld unseen} %。
 
-        **搜索。** 在 pz 的文本世界模型中做规划，能赢下 Sokoban 6×6 单箱新房间的 {priorzero @ Sokoban 6×6} %；它曾在该游戏上调参。同一次训练改用盲目搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索为 {no search @ Sokoban 6×6} %。UniZero 的隐空间模型为 {latent model @ Sokoban 6×6} %。
+        **搜索。** 在 pz 的文本世界模型中做规划，能赢下 Sokoban 6×6 单箱新房间的 {priorzero @ Sokoban 6×6} %；它曾在该游戏上调参。同一次训练改用更长的盲目搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索为 {no search @ Sokoban 6×6} %。UniZero 的隐空间模型为 {latent model @ Sokoban 6×6} %。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
