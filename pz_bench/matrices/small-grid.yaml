@@ -25,7 +25,8 @@ tables:
     training: true
     note: >-
       A demonstration with one seed, models of 1 M weights and unequal budgets: in Countdown and
-      math, PriorZero chooses among nine replies.
+      math, PriorZero chooses among nine replies. UniZero needs listed commands, and is ranked
+      only in the games that list them.
 seeds: [0]
 rows:
   - <<:
