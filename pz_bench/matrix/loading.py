@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import json
 import os
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -19,8 +20,8 @@ from pz_envs.errors import ConfigError, did_you_mean
 BUILT_IN = Path(__file__).parents[1] / "matrices"
 _SMALL_GRID = "small-grid"
 
-_SHARED_OVERRIDES = ("seeds=", "episodes=")
-"""The overrides that apply to an included matrix too."""
+_SHARED_OVERRIDE = re.compile(r"seeds=.*|episodes=\d+")
+"""An override that applies to an included matrix too. Its endless games refuse `episodes=all`."""
 
 _LOCAL_OVERRIDES = ("rows.", "adjust.", "name=", "title=", "question=", "answer=")
 """The overrides that cannot reach an included matrix."""
@@ -74,12 +75,12 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
             f"{source}: `include` takes only `{_SMALL_GRID}`, not `{values['include']}`"
         )
     shared = [override for override in spelled if not override.startswith(_LOCAL_OVERRIDES)]
-    if all(override.startswith(_SHARED_OVERRIDES) for override in shared):
+    if all(map(_SHARED_OVERRIDE.fullmatch, shared)):
         return _include(matrix, load_matrix(_SMALL_GRID, shared))
     # Any other override is written for the matrix's own rows and tables, and may not fit these.
     warn_once(
-        f"{source}: the rows of `{_SMALL_GRID}` are left out. Only their `seeds` and `episodes` "
-        "can be changed"
+        f"{source}: the rows of `{_SMALL_GRID}` are left out. Only their seeds and their number "
+        "of episodes can be changed"
     )
     return matrix
 

@@ -112,7 +112,8 @@ def test_model_selects_no_included_row(model, no_data):
 
 
 @pytest.mark.parametrize(
-    "override", ["algorithms=[random]", "environments=[pz/Sokoban-v0]", "tables.0.title=Mine"]
+    "override",
+    ["algorithms=[random]", "environments=[pz/Sokoban-v0]", "tables.0.title=Mine", "episodes=all"],
 )
 def test_override_leaves_the_included_matrix_out(override, no_data):
     matrix = load_matrix("quickstart", [override])
