@@ -44,8 +44,8 @@ def find_side(runs: Path, name: str, suite: str | None = None) -> Side:
         if cell.spec.env in by_success:
             cell = replace(cell, metric="success")
         entry = listed.get(cell.id, cell)
-        spec = with_paths_of(cell.spec, entry.spec)
-        return replace(cell, spec=spec, row_label=entry.row_label, column_label=entry.column_label)
+        cell = replace(cell, spec=with_paths_of(cell.spec, entry.spec), included=entry.included)
+        return replace(cell, row_label=entry.row_label, column_label=entry.column_label)
 
     begin = [cell_id for cell_id in ids if name and cell_id.startswith(name)]
     rows: dict[str, list[CellResult]] = {}

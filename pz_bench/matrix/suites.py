@@ -36,6 +36,7 @@ def update_suite(
     reference: Reference | None = None,
     absent: Sequence[str] = (),
     is_published: bool = False,
+    included: Sequence[CellSpec] = (),
 ) -> None:
     """Write which cells the suite's table has.
 
@@ -51,6 +52,7 @@ def update_suite(
         reference: the matrix's leaderboard. Its table keeps the models of earlier runs.
         absent: a sentence on each optional environment that is left out.
         is_published: the suite's own cells are not compared with today's defaults.
+        included: the cells of the matrix that came by `include`.
     """
     labels = label_cells(matrix)
     cells = tuple(
@@ -72,9 +74,10 @@ def update_suite(
     before = {key: cell for cell in reversed(listed) for key in (cell.id, cell.spec.slot)}
     # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}
+    included_keys = {spec.model_dump_json() for spec in included}
     labelled = (
         _price(
-            _label(cell, labels.get(key, Labels())),
+            _label(cell, labels.get(key, Labels()), included=key in included_keys),
             matrix,
             before.get(cell.id) or before.get(cell.spec.slot, cell),
         )
@@ -98,8 +101,8 @@ def update_suite(
     store.write_suite(runs, replace(suite, cells=(*suite.cells, *earlier), unselected=unselected))
 
 
-def _label(cell: store.SuiteCell, labels: Labels) -> store.SuiteCell:
-    return replace(cell, row_label=labels.row, column_label=labels.column)
+def _label(cell: store.SuiteCell, labels: Labels, *, included: bool) -> store.SuiteCell:
+    return replace(cell, row_label=labels.row, column_label=labels.column, included=included)
 
 
 def _price(cell: store.SuiteCell, matrix: Matrix, before: store.SuiteCell) -> store.SuiteCell:

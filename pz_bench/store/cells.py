@@ -43,12 +43,12 @@ Status = Literal["done", "partial", "failed", "not_run"]
 
 _OF_SUITE = (
     *("row_label", "column_label", "folders", "spending", "usd", "training_usd"),
-    *("superseded", "findings", "other_defaults", "needs_all_columns", "current_data"),
+    *("superseded", "findings", "other_defaults", "needs_all_columns", "current_data", "included"),
 )
 _OPTIONAL = ("misplayed", "metric", "changes", "agent_changed", "no_update", "training_cpu_seconds")
 
 
-@added_from("training_cpu_seconds")
+@added_from("training_cpu_seconds", "included")
 @dataclass(frozen=True, slots=True)
 class CellResult:
     """A cell and what is known of it: ``cell.json``, and its episodes where they were read too.
@@ -73,7 +73,7 @@ class CellResult:
     ``agent_changed``: the agent changed while it was scored.
     ``no_update``: its training has warned that it changed nothing.
     ``training_cpu_seconds`` is its training's CPU time, with child processes; 0 before 0.9.0.
-    ``needs_all_columns`` and ``current_data`` are as in ``SuiteCell``.
+    ``needs_all_columns``, ``current_data`` and ``included`` are as in ``SuiteCell``.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
     read. ``created`` is in seconds since 1970, and 0 before 0.7.0. ``changes`` names the rows of
@@ -122,6 +122,7 @@ class CellResult:
     needs_all_columns: bool = field(default=False, repr=False, compare=False)
     current_data: tuple[tuple[str, str], ...] = field(default=(), repr=False, compare=False)
     training_cpu_seconds: float = field(default=0.0, compare=False)
+    included: bool = field(default=False, repr=False, compare=False)
 
     @property
     def title(self) -> str:

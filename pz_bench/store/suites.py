@@ -36,7 +36,13 @@ from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import write_atomic
 
+_MARKS = (
+    *("superseded", "findings", "other_defaults"),
+    *("needs_all_columns", "current_data", "included"),
+)
 
+
+@added_from("included")
 @dataclass(frozen=True, slots=True)
 class SuiteCell:
     """A cell's place in a suite.
@@ -48,7 +54,7 @@ class SuiteCell:
     model of its program, with its price. ``findings`` and ``other_defaults`` are as in
     ``CellResult``. ``needs_all_columns``: its row is one of ``pz-bench add``, and is ranked only
     when it has every published column. ``current_data`` has the hashes of a user's game, from the
-    last run that found the cell's files unchanged.
+    last run that found the cell's files unchanged. ``included``: its row came by `include`.
     """
 
     id: str
@@ -65,6 +71,7 @@ class SuiteCell:
     other_defaults: str = ""
     needs_all_columns: bool = False
     current_data: tuple[tuple[str, str], ...] = ()
+    included: bool = False
 
 
 @added_from("display_names")
@@ -187,8 +194,7 @@ def _cell_values(cell: SuiteCell) -> dict[str, Any]:
     """Return a cell's entry in the file; prices and marks stand only where there are any."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
     del values["price"], values["other_prices"]
-    marks = ("superseded", "findings", "other_defaults", "needs_all_columns", "current_data")
-    values = {name: value for name, value in values.items() if value or name not in marks}
+    values = {name: value for name, value in values.items() if value or name not in _MARKS}
     others = [(model, price and price.model_dump()) for model, price in cell.other_prices]
     values |= {"other_prices": others} if others else {}
     values |= {"price": cell.price.model_dump()} if cell.price else {}
@@ -239,6 +245,7 @@ def load_suite(runs: Path, name: str) -> list[CellResult]:
             row_label=cell.row_label,
             column_label=cell.column_label,
             needs_all_columns=cell.needs_all_columns,
+            included=cell.included,
         )
         for cell in suite.cells
     )

@@ -10,14 +10,15 @@ import pytest
 from rich.console import Console
 
 from pz_bench import report
+from pz_bench.commands.measuring import _list_in_suite
 from pz_bench.commands.notes import list_left_out
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
-from pz_bench.report.content.names import find_named_row
+from pz_bench.report.content.names import find_named_row, label_rows
 from pz_bench.runner import Job, first_owed
 from pz_bench.runner.node import Schedule, find_node
 from pz_bench.runner.play_settings import describe_differences
-from pz_bench.store import pack
+from pz_bench.store import load_suite, pack
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
@@ -157,6 +158,15 @@ def test_plain_name_means_the_earlier_row(make_cell):
         assert find_named_row(rows, name) == ["grpo · mini"]
     del rows["grpo · mini"]
     assert find_named_row(rows, "grpo") == ["grpo, short"]
+
+
+def test_name_means_a_relabelled_own_row(no_data, tmp_path):
+    selection = select({"include": "small-grid", "rows": {**ROW, "label": "mine"}})
+    jobs = selection.plan_jobs(tmp_path, selection.cells, False, ())
+    with _list_in_suite(tmp_path, selection, jobs, ()):
+        rows = dict(label_rows(load_suite(tmp_path, "adhoc")))
+    assert find_named_row(rows, "random") == ["mine"]
+    assert find_named_row(rows, "random, short") == ["random, short"]
 
 
 def test_job_pickled_without_is_first_loads(no_data, tmp_path):

@@ -312,8 +312,9 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
 
 
 def find_named_row(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
-    """Do what ``find_rows`` does; of several rows, take those that have no label of their own."""
-    labels = find_rows(rows, name)
+    """Do what ``find_rows`` does, but prefer the matrix's own rows, then those without a label."""
+    own = {label: row for label, row in rows.items() if not all(cell.included for cell in row)}
+    labels = find_rows(own, name) or find_rows(rows, name)
     return [label for label in labels if not any(cell.row_label for cell in rows[label])] or labels
 
 
