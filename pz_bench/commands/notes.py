@@ -20,7 +20,12 @@ from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.additions import trains_on_split
-from pz_bench.matrix.expansion import _absent_environments, _needed_environments
+from pz_bench.matrix.expansion import (
+    _absent_environments,
+    _find_lack,
+    _needed_environments,
+    rows_on,
+)
 from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
@@ -63,8 +68,10 @@ def _list_absent(
     for env, lack in absent.items():
         if not has_fetched and comes_at_first_use(find(env)):
             yield f"not in this plan: {env}, which `run` plays too if it can download the game"
-        else:
+        elif all(_find_lack(row, env) for row in rows_on(matrix, env)):
             yield f"left out: {env}: {lack}"
+        else:
+            yield f"left out: some rows of {env}: {lack}"
 
 
 def _summarize_absent(absent: Mapping[str, str]) -> Iterator[str]:

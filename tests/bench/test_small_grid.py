@@ -69,6 +69,12 @@ def test_stand_in_is_left_out(no_data):
     assert line.endswith("pz-envs data get alfworld")
 
 
+def test_played_stand_in_is_not_called_left_out(no_data):
+    lines = list_left_out(Selection(load_matrix("starter")), has_fetched=True)
+    [line] = [line for line in lines if "ALFWorld" in line]
+    assert line.startswith("left out: some rows of pz/ALFWorld-v0")
+
+
 def test_optional_row_plays_a_stand_in_by_default(no_data):
     row = {"algorithms": ["random"], "environments": ["pz/ALFWorld-v0"], "optional": True}
     assert len(expand(load_matrix({"rows": [row]}))) == 1
