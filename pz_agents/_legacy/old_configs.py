@@ -29,7 +29,11 @@ def complete_old_config(values: Mapping[str, Any]) -> dict[str, Any]:
     if not (is_older and values.keys() >= IN_EVERY_STORED_RUN):
         return dict(values)
     try:
-        settings = parse_settings(find_trainer(values).Settings, {**values, "preset": ""}, "")
+        kind = find_trainer(values).Settings
+        stored = {**values, "preset": ""}
+        if "model" not in kind.model_fields:  # it stands for `language.model`
+            stored.pop("model", None)
+        settings = parse_settings(kind, stored, "")
     except PzError:  # reported later, unless the command corrects it
         return dict(values)
     return merge_settings(settings.resolved() | WITHOUT_RECIPE, values)

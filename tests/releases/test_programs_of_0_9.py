@@ -1,4 +1,4 @@
-"""Pickles of release 0.9.0."""
+"""Pickles and settings of release 0.9.0."""
 
 from dataclasses import fields
 
@@ -9,6 +9,7 @@ from pz_agents import load_agent, train
 from pz_agents.acting.warm_start.policy import WarmPolicy
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.profile import Profile
+from pz_agents.training.run import settings_of
 from pz_envs import make_env
 
 
@@ -40,3 +41,10 @@ def test_pickled_agent_plays(world_model, tmp_path, monkeypatch, no_plots):
     pickled_again = cloudpickle.dumps(cloudpickle.loads(pickled))
     turn = make_env("pz/NumberLine-v0", admissible_commands=True).reset(seed=1)
     assert cloudpickle.loads(pickled_again)(*turn) == agent(*turn)
+
+
+def test_old_config_with_a_model_gains_no_setting():
+    given = {"algorithm": "priorzero", "preset": "recommended", "env": "pz/Sokoban-v0"}
+    values = settings_of(given).resolved() | {"format_version": 9, "model": "tiny"}
+    assert values["warm_start"].pop("random_play")
+    assert not settings_of(values).warm_start.random_play
