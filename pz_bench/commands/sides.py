@@ -79,7 +79,7 @@ def _listed(runs: Path, suite: str | None) -> dict[str, store.SuiteCell]:
     """Return id -> entry of the cells of a suite or of all suites; an entry with labels wins."""
     names = store.suite_names(runs) if suite is None else (suite,)
     entries = [entry for name in names for entry in store.read_suite(runs, name).cells]
-    entries.sort(key=lambda entry: bool(entry.row_label or entry.column_label))
+    entries.sort(key=lambda entry: (bool(entry.row_label or entry.column_label), entry.included))
     return {entry.id: entry for entry in entries}
 
 
