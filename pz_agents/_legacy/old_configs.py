@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from pz_agents.algorithms import find_trainer
-from pz_agents.config import merge_settings, parse_settings
+from pz_agents.config import merge_settings, nest_model, parse_settings
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import PzError
 
@@ -30,10 +30,7 @@ def complete_old_config(values: Mapping[str, Any]) -> dict[str, Any]:
         return dict(values)
     try:
         kind = find_trainer(values).Settings
-        stored = {**values, "preset": ""}
-        if "model" not in kind.model_fields:  # it stands for `language.model`
-            stored.pop("model", None)
-        settings = parse_settings(kind, stored, "")
+        settings = parse_settings(kind, nest_model(kind, {**values, "preset": ""}), "")
     except PzError:  # reported later, unless the command corrects it
         return dict(values)
     return merge_settings(settings.resolved() | WITHOUT_RECIPE, values)

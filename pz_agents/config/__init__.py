@@ -240,6 +240,15 @@ def has_place(kind: type[pydantic.BaseModel], place: str) -> bool:
     return not rest or inner is None or has_place(inner, rest)
 
 
+def nest_model(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``values`` with `model` moved to `language.model`, if ``kind`` has that setting."""
+    values = dict(values)
+    if "model" not in values or not has_place(kind, "language.model"):
+        return values
+    model = values.pop("model")
+    return merge_settings(values, {"language": {"model": model}})
+
+
 def has_section(kind: type[pydantic.BaseModel], name: str) -> bool:
     """Return whether the setting ``name`` of ``kind`` has settings of its own in it."""
     return _model_in(kind.model_fields[name].annotation) is not None

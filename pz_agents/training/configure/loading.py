@@ -17,7 +17,7 @@ from typing import Any
 
 from pz_agents._legacy.old_configs import WITHOUT_RECIPE, complete_old_config
 from pz_agents.algorithms import TRAINERS, Algorithm, find_trainer, load_algorithm, name_algorithm
-from pz_agents.config import has_place, merge_settings, parse_settings, set_nested
+from pz_agents.config import has_place, merge_settings, nest_model, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
 from pz_agents.models.files.folders import holds_model
@@ -122,9 +122,7 @@ def build_settings(
     if from_run is not None:
         tasks, weights = _read_start(from_run, {**implied[0].values, **given})
         implied, start = [*implied, tasks], [weights]
-    elif "model" in given and has_place(kind, "language.model"):
-        model = given.pop("model")  # PriorZero has two models
-        given = merge_settings(given, {"language": {"model": model}})
+    given = nest_model(kind, given)
     route = Route()
     if names_recommended(given.get("preset")) and kind.own_algorithm:
         with contextlib.suppress(*_WRONG_TYPES):  # validation names the setting
@@ -381,8 +379,7 @@ def change_settings(saved: SomeSettings, given: Mapping[str, Any]) -> SomeSettin
             f"this run is of {method}, not of {given['algorithm']}. Leave --algorithm out to go on "
             "with it, or train into another folder"
         )
-    if "model" in changes and has_place(type(saved), "language.model"):
-        set_nested(changes, "language.model", changes.pop("model"))
+    changes = nest_model(type(saved), changes)
     own = saved.own_algorithm
     names = preset_names(str(changes.pop("preset", "")), own)
     foundation, *presets = list_preset_sources(names, own, values)
