@@ -25,3 +25,8 @@ def test_ticks_leave_room_for_the_label(axes, end):
 def test_pdf_needs_no_font(axes):
     axes.set_title("Zork")
     assert b"/BaseFont" not in canvas.pdf(axes.figure)
+
+
+def test_legend_keeps_a_leading_underscore(axes):
+    canvas.legend(axes, axes.plot([[0, 1], [1, 0]]), ["_mine", "random"])
+    assert [text.get_text() for text in axes.get_legend().get_texts()] == ["_mine", "random"]
