@@ -126,7 +126,7 @@ def _list_in_suite(
             update_suite(
                 runs, selection.matrix, jobs, others, by_hand=selection.by_hand,
                 reference=selection.reference, absent=notes.describe_absent(selection.matrix),
-                is_published=selection.joins_published, included=selection._included_cells,
+                is_published=selection.joins_published, included_keys=selection.included_keys,
             )  # fmt: skip
 
     write(cells)

@@ -76,7 +76,10 @@ def find_side(runs: Path, name: str, suite: str | None = None) -> Side:
 
 
 def _listed(runs: Path, suite: str | None) -> dict[str, store.SuiteCell]:
-    """Return id -> entry of the cells of a suite or of all suites; an entry with labels wins."""
+    """Return id -> entry of the cells of a suite or of all suites.
+
+    Of a cell's entries, one with labels wins, and then one that came by `include`.
+    """
     names = store.suite_names(runs) if suite is None else (suite,)
     entries = [entry for name in names for entry in store.read_suite(runs, name).cells]
     entries.sort(key=lambda entry: (bool(entry.row_label or entry.column_label), entry.included))

@@ -88,6 +88,11 @@ class Selection:
         own = {spec.model_dump_json() for spec in self._own_cells}
         return [spec for spec in self.cells if spec.model_dump_json() not in own]
 
+    @cached_property
+    def included_keys(self) -> frozenset[str]:
+        """The JSON of each cell that came by `include`."""
+        return frozenset(spec.model_dump_json() for spec in self._included_cells)
+
     @property
     def has_names(self) -> bool:
         """Whether any algorithm, environment or model is named."""
@@ -148,10 +153,10 @@ class Selection:
         describe_splits([spec for spec in specs if spec.env == QUESTIONS_ENV])  # checks every row
         labels = label_cells(self.matrix)
         jobs = runner.plan(runs, specs, retry_failed=retry_failed)
-        included = {spec.model_dump_json() for spec in self._included_cells}
         for job in jobs:
             key = job.spec.model_dump_json()
-            job.row_label, job.is_first = labels.get(key, Labels()).row, key in included
+            job.row_label = labels.get(key, Labels()).row
+            job.is_first = key in self.included_keys
         jobs.sort(key=lambda job: not job.is_first)
         runner.renew(jobs, fresh)
         protocols.refuse_stand_ins(self.matrix, jobs)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -36,7 +36,7 @@ def update_suite(
     reference: Reference | None = None,
     absent: Sequence[str] = (),
     is_published: bool = False,
-    included: Sequence[CellSpec] = (),
+    included_keys: Collection[str] = (),
 ) -> None:
     """Write which cells the suite's table has.
 
@@ -52,7 +52,7 @@ def update_suite(
         reference: the matrix's leaderboard. Its table keeps the models of earlier runs.
         absent: a sentence on each optional environment that is left out.
         is_published: the suite's own cells are not compared with today's defaults.
-        included: the cells of the matrix that came by `include`.
+        included_keys: the JSON of each cell that came by `include`.
     """
     labels = label_cells(matrix)
     cells = tuple(
@@ -74,7 +74,6 @@ def update_suite(
     before = {key: cell for cell in reversed(listed) for key in (cell.id, cell.spec.slot)}
     # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}
-    included_keys = {spec.model_dump_json() for spec in included}
     labelled = (
         _price(
             _label(cell, labels.get(key, Labels()), included=key in included_keys),

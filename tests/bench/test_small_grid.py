@@ -12,13 +12,14 @@ from rich.console import Console
 from pz_bench import report
 from pz_bench.commands.measuring import _list_in_suite
 from pz_bench.commands.notes import list_left_out
+from pz_bench.commands.sides import _listed
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
 from pz_bench.report.content.names import find_named_row, label_rows
 from pz_bench.runner import Job, first_owed
 from pz_bench.runner.node import Schedule, find_node
 from pz_bench.runner.play_settings import describe_differences
-from pz_bench.store import load_suite, pack
+from pz_bench.store import Suite, SuiteCell, load_suite, pack, write_suite
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
@@ -173,6 +174,16 @@ def test_name_means_a_relabelled_own_row(no_data, tmp_path):
         rows = dict(label_rows(load_suite(tmp_path, "adhoc")))
     assert find_named_row(rows, "random") == ["mine"]
     assert find_named_row(rows, "random, short") == ["random, short"]
+
+
+@pytest.mark.parametrize("other_suite", ["adhoc", "small-grid"])
+def test_cell_of_two_suites_stays_included(other_suite, make_cell, tmp_path):
+    spec = make_cell("random", "pz/Math-v0", [1]).spec
+    entry = SuiteCell(spec.id, spec, row_label="random, short")
+    write_suite(tmp_path, Suite("quickstart", cells=(replace(entry, included=True),)))
+    write_suite(tmp_path, Suite(other_suite, cells=(entry,)))
+    assert _listed(tmp_path, None)[entry.id].included
+    assert not _listed(tmp_path, other_suite)[entry.id].included
 
 
 def test_job_pickled_without_is_first_loads(no_data, tmp_path):
