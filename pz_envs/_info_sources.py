@@ -20,7 +20,7 @@ class Source:
     Attributes:
         env_id: the id that ``make_env`` was given.
         extra: the ``extra`` of its newest info.
-        resets: how often it was reset.
+        resets: how often it was reset or restored.
         reply: the text of its last step.
     """
 

@@ -462,6 +462,7 @@ class TextEnv(gymnasium.Env[str, str]):
         except BaseException:
             self._outcome = None
             raise
+        source_of(self).resets += 1
         outcome = dict(header["outcome"])
         commands = outcome["admissible_commands"]
         outcome["admissible_commands"] = None if commands is None else tuple(commands)

@@ -163,6 +163,29 @@ def test_episode_outlasts_the_users_turns(resets, turns, caplog):
     assert (list_turns(agent), caplog.text) == (turns, "")
 
 
+@pytest.mark.parametrize("seed", [3, 4])
+def test_later_snapshot_begins_an_episode(seed):
+    agent, env = Recorder(), make_env(LINE)
+    env.reset(seed=seed)
+    env.step("look")
+    env.step("look")
+    snapshot = env.snapshot()
+    agent(*env.reset(seed=3))
+    agent(*env.restore(snapshot))
+    assert (list_turns(agent), agent.ended) == ("0:0 1:0", ["0"])
+
+
+def test_episode_outlasts_the_users_lookahead():
+    agent, env = Recorder(), make_env(LINE)
+    command = agent(*env.reset(seed=3))
+    snapshot = env.snapshot()
+    env.step("look")
+    env.restore(snapshot)
+    observation, *_, info = env.step(command)
+    agent(observation, info)
+    assert list_turns(agent) == "0:0 0:1"
+
+
 @pytest.mark.parametrize(("reply", "warnings"), [("look", 1), ("<action>wait</action>", 0)])
 def test_replaced_command_warns_once(reply, warnings, caplog):
     agent, env = Recorder(), make_env(LINE)
