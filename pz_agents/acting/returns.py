@@ -29,11 +29,16 @@ class RewardScore:
         return {**info, "score": self._total}
 
 
+def ends_with_prize(rewards: Sequence[float]) -> bool:
+    """Return whether an episode's last turn pays more than 0 and than its mean turn."""
+    return bool(rewards[-1] > max(sum(rewards) / len(rewards), 0) + 1e-9)
+
+
 @dataclass(slots=True)
 class BestReturns:
     """The highest return of a game's wins, and of its other episodes; None without one.
 
-    has_prize: whether the last turn of some win has paid more than 0 and than its mean turn.
+    has_prize: whether some win ``ends_with_prize``.
     """
 
     win: float | None = None
@@ -45,7 +50,7 @@ class BestReturns:
         total = round(sum(rewards), 9)
         if won:
             self.win = total if self.win is None else max(self.win, total)
-            self.has_prize |= rewards[-1] > max(total / len(rewards), 0) + 1e-9
+            self.has_prize |= ends_with_prize(rewards)
         else:
             self.other = total if self.other is None else max(self.other, total)
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from pz_agents.acting.collector import Played
-from pz_agents.acting.returns import BestReturns
+from pz_agents.acting.returns import BestReturns, ends_with_prize
 from pz_agents.acting.reward_scales import RewardScales
 
 WIN_BONUS = 1.0
@@ -34,6 +34,7 @@ class Outcome(NamedTuple):
     game: int
     reward: float
     won: bool
+    has_prize: bool = True  # format 9 lacks it, and gave every win the bonus
 
 
 @dataclass(slots=True)
@@ -60,14 +61,19 @@ class Validation:
         for outcomes, played in (self.prior, by_prior), (self.search, by_search):
             for episode in played:
                 if episode.error is None:
-                    outcome = Outcome(game, round(sum(episode.rewards), 9), bool(episode.success))
-                    outcomes[f"{game}/{episode.env_seed}"] = outcome
+                    outcomes[f"{game}/{episode.env_seed}"] = Outcome(
+                        game=game,
+                        reward=round(sum(episode.rewards), 9),
+                        won=bool(episode.success),
+                        has_prize=ends_with_prize(episode.rewards),
+                    )
 
     def find_leads(self, scales: RewardScales) -> list[float]:
         """Return by how much the search's return is higher, in each task that both have played."""
         best: defaultdict[int, BestReturns] = defaultdict(BestReturns)
         for outcome in (*self.prior.values(), *self.search.values()):
             best[outcome.game].add([outcome.reward], won=outcome.won)
+            best[outcome.game].has_prize |= outcome.won and outcome.has_prize
         leads = []
         for key, search in self.search.items():
             if prior := self.prior.get(key):
