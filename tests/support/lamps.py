@@ -61,6 +61,21 @@ class GuessableLamps(DarkLamps):
     in_the_dark = COMMANDS[-2:]
 
 
+class StrictLamps(DarkLamps):
+    """An unlisted command loses, or raises."""
+
+    def __init__(self, raises=False):
+        super().__init__()
+        self._raises = raises
+
+    def _advance(self, command):
+        if command in self._listed:
+            return super()._advance(command)
+        if self._raises:
+            raise ValueError(command)
+        return Outcome("Illegal move.", 0.0, terminated=True)
+
+
 class WrongPrior(LanguagePrior):
     """Is sure of a bell, and ranks the buttons last."""
 

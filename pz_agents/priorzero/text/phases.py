@@ -264,11 +264,11 @@ class Teaching:
         numbers = range(settings.episodes_per_step)
         seeds = [derive_seed(settings.seed, "teach", step, n) % 2**31 for n in numbers]
         played = game.play_tasks(teacher, seeds)
-        lessons: Iterable[Lesson]
+        lessons: Iterable[Lesson] = ()
         if self._tutor:
             solutions = list(read_best(played, teacher.texts)) if trainer.writes_unlisted else []
             lessons = play_lessons(self._play_extra, self._tutor, settings, seeds, solutions)
-        else:
+        if not lessons:
             lessons = map(Lesson, shorten_best(self._play_extra, settings, played, teacher.texts))
         for lesson in lessons:
             self._rows += trainer.write_rows(lesson, teacher.game)

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from pz_agents.acting.actor import Choice, Position
+from pz_agents.acting.collector import Played
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.warm_start.actor import WarmActor
@@ -98,13 +99,26 @@ def play_lessons(
     seeds: Sequence[int],
     solutions: Sequence[Episode],
 ) -> list[Lesson]:
-    """Return the best episodes with mistakes. The ``solutions`` supply the unlisted commands."""
+    """Return the best episodes with mistakes. The ``solutions`` supply the unlisted commands.
+
+    If one of these ends a game, there is no recovery to learn, and the tasks are played without.
+    """
     actor = _ErringActor(tutor, settings, solutions)
     played = play(actor, seeds)
+    if solutions and any(_is_forfeit(episode, actor.texts) for episode in played):
+        return play_lessons(play, tutor, settings, seeds, solutions=())
     targets = {one.env_seed: [choice.policy for choice in one.choices] for one in played}
     return [
         Lesson(episode, targets[seed]) for episode, seed in read_best(played, actor.texts).items()
     ]
+
+
+def _is_forfeit(episode: Played, texts: Texts) -> bool:
+    """Return whether the game has failed, or was lost by an unlisted command."""
+    if episode.error is not None:
+        return True
+    is_listed = texts.string(episode.choices[-1].command) in episode.positions[-2].moment.commands
+    return episode.terminated and not episode.won and not is_listed
 
 
 def _sharpen(probs: Floats) -> Floats:

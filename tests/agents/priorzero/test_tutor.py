@@ -66,6 +66,17 @@ def test_refusal_keeps_the_target():
         assert np.allclose(before, after)
 
 
+@pytest.mark.parametrize("raises", [False, True])
+def test_strict_game_loses_no_lesson(raises):
+    settings = tutored(env="lamps:StrictLamps", env_kwargs={"raises": raises})
+    with open_game(settings) as game:
+        tutor = fit_tutor(game.play_tasks, game.actor, WarmPolicy(), settings)
+        solutions = list(read_best(game.play_tasks(game.actor, range(20)), game.actor.texts))
+        lessons = play_lessons(game.play_tasks, tutor, settings, range(60), solutions)
+        plain = play_lessons(game.play_tasks, tutor, settings, range(60), [])
+    assert len(lessons) == len(plain) > 30
+
+
 @pytest.mark.parametrize("env", ["lamps:DarkLamps", "lamps:GuessableLamps"])
 def test_flawless_teacher_gets_no_tutor(env):
     settings = tutored(env=env)
