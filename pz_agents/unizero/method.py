@@ -45,9 +45,10 @@ class UniZero(LatentMethod):
             return {}
         whole = [episode for episode in episodes if episode.error is None]
         has_model = getattr(self.settings, "language", None) is not None
-        for episode in whole:
-            if has_model and not episode.statistics[LOOP_PENALTY]:
-                self.loop_trial.count_free_end(terminated=episode.terminated)
+        if has_model and self.settings.drop_needless_penalty:
+            for episode in whole:
+                if not episode.statistics[LOOP_PENALTY]:
+                    self.loop_trial.count_free_end(terminated=episode.terminated)
         self.loop_trial.observe((one.statistics[LOOP_PENALTY] > 0, one.reward) for one in whole)
         return {"trust/loop_penalty": float(self.loop_trial.penalizes)}
 

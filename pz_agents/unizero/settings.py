@@ -125,6 +125,10 @@ class LatentSettings(PlaySettings):
     """Whether some training episodes do without `loop_penalty`. It is dropped if their returns are
     clearly higher, as in a game in which waiting pays."""
 
+    drop_needless_penalty: bool = False
+    """Whether `loop_trial` also drops the penalty if games end without it, and few earn anything.
+    It needs a language model."""
+
     root_policy: str = ""
     """Your subclass of `RootPolicy`, as `path/file.py:Name`; empty: that of `root.mode`."""
 

@@ -406,9 +406,5 @@ CHANGES = (
            stored=lambda cell: _trained_with(cell, "warm_start")
            and any(episode.success and episode.reward < 0 for episode in cell.episodes)
            and not cell.spec.env.startswith("pz/")),
-    Change("needless-penalty", "0.10.0", MARK,
-           "the loop penalty could overrule a language model in a game without loops",
-           stored=lambda cell: _trained_with(cell, "loop_trial") and _trained_with(cell, "language")
-           and not any(episode.score or episode.truncated for episode in cell.episodes)),
 )
 # fmt: on

@@ -11,12 +11,15 @@ from pz_agents.acting.actor import RANDOM_PLAY
 from pz_agents.acting.collector import Played
 from pz_agents.acting.loop_trial import LoopTrial
 from pz_agents.acting.returns import BestReturns
+from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.acting.warm_start.first_win import FirstWin
+from pz_agents.acting.warm_start.validation import Validation
 from pz_agents.algorithms import find_trainer
 from pz_agents.cli import app
 from pz_agents.training.ending import Ending, advise_training_on, read_ending
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import settings_of, train
+from pz_agents.unizero.method import LOOP_PENALTY, UniZero
 
 GAMES = """
 import gymnasium
@@ -140,6 +143,18 @@ def test_rewards_decide_whether_wins_pay(win, defeat, pays):
     assert best.wins_pay == pays
 
 
+@pytest.mark.parametrize(("win", "lead"), [((-0.5, 0.25), 0.75), ((0.0, -0.25), -0.25)])
+def test_validation_counts_a_wins_prize(win, lead):
+    validation = Validation()
+    validation.add(0, [Played(rewards=(0.0,))], [Played(rewards=win, success=True)])
+    assert validation.find_leads(RewardScales([1.0])) == [lead]
+
+
+def test_validation_of_format_9_keeps_its_bonus():
+    stored = {"prior": {"0/0": [0, 0.0, False]}, "search": {"0/0": [0, -0.25, True]}}
+    assert Validation.of(stored).find_leads(RewardScales([1.0])) == [0.75]
+
+
 @pytest.mark.parametrize("terminated", [True, False])
 def test_loop_penalty_needs_loops(terminated):
     trial = LoopTrial()
@@ -147,6 +162,15 @@ def test_loop_penalty_needs_loops(terminated):
         trial.count_free_end(terminated=terminated)
     trial.observe([(True, 0.0), (False, 0.0)] * 10)
     assert trial.penalizes != terminated
+
+
+@pytest.mark.parametrize(("given", "penalty"), [({}, 0), ({"preset": "smoke"}, 1)])
+def test_only_recommended_drops_needless_penalty(given, penalty):
+    values = {"algorithm": "priorzero", "preset": "recommended", "env": "pz/NumberLine-v0"}
+    values |= {"model": "mini", "loop_penalty": 2, "loop_trial": True}
+    played = [Played(terminated=True, statistics={LOOP_PENALTY: n % 2}) for n in range(20)]
+    metrics = UniZero(settings_of(values | given)).after_collection(played, None)
+    assert metrics["trust/loop_penalty"] == penalty
 
 
 def test_loaded_agent_follows_kept_graph(recommended, tmp_path):
