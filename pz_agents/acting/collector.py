@@ -23,6 +23,7 @@ from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.acting.root_prior import Arrival, GameKind
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.config import EpisodeCount
+from pz_agents.policy_records.play import drop_task_draw
 from pz_agents.policy_records.trained_tasks import episode_key, task_key
 from pz_agents.rollout import Limits
 from pz_agents.rollout.activity import count_episode, count_turn, note_reward
@@ -185,16 +186,19 @@ class Collector:
         """Play the first ``count`` held-out episodes, or those of these numbers, in their order."""
         settings, turns = self._settings, self.actor.turn_limit
         agent = ActorAgent(actor.texts, lambda env: actor, slots=settings.slots)
+        env_kwargs = settings.env_kwargs
+        if count == "all":
+            env_kwargs = drop_task_draw(self.env, env_kwargs)
         played = play_held_out(
             agent,
             self.env,
             count,
-            env_kwargs=settings.env_kwargs,
+            env_kwargs=env_kwargs,
             # Only the turns end an episode, as while collecting.
             limits=Limits(turns=turns, invalid_streak=turns, repeats=turns),
             seed=settings.seed,
             concurrency=settings.slots,
-            kept=self.held_out,
+            kept=self.held_out if env_kwargs == settings.env_kwargs else None,
             together=True,  # a resumed run must number new texts in the same order
         )
         return sorted(played, key=lambda trajectory: int(trajectory.key))

@@ -116,12 +116,10 @@ class PlayRecord(Settings):
         return {name: value for name, value in values.items() if value is not None}
 
     def with_finite_tasks(self) -> PlayRecord:
-        """Return the record without ScienceWorld's `draw=task`, whose tasks have no end."""
+        """Return the record with the arguments for playing `all` tasks."""
         environments = {}
         for env, play in self.environments.items():
-            kwargs = dict(play.env_kwargs)
-            if self._is_same_env(env, "pz/ScienceWorld-v0") and kwargs.get("draw") == "task":
-                del kwargs["draw"]
+            kwargs = drop_task_draw(env, play.env_kwargs)
             environments[env] = play.model_copy(update={"env_kwargs": kwargs})
         return self.model_copy(update={"environments": environments})
 
@@ -229,6 +227,15 @@ def write_play_record(folder: Path, record: PlayRecord) -> None:
     values = {FORMAT_KEY: FORMAT_VERSION, **record.model_dump(mode="json", exclude={"origins"})}
     values |= {"origins": origins} if origins else {}
     write_atomic(folder / FILE, json.dumps(values, indent=1, sort_keys=True) + "\n")
+
+
+def drop_task_draw(env: str, env_kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a game's arguments without ScienceWorld's `draw=task`, whose tasks have no end."""
+    kwargs = dict(env_kwargs)
+    is_scienceworld = env.removeprefix("pz_envs:").lower() == "pz/scienceworld-v0"
+    if is_scienceworld and kwargs.get("draw") == "task":
+        del kwargs["draw"]
+    return kwargs
 
 
 def read_play_record(model: str | Path | None) -> PlayRecord:

@@ -12,6 +12,7 @@ from pz_agents._legacy.old_configs import IN_EVERY_STORED_RUN
 from pz_agents.config import merge_settings
 from pz_agents.methods import METHODS
 from pz_agents.models._specs import SPECIALISTS
+from pz_agents.policy_records.play import drop_task_draw
 from pz_agents.training.configure.auto import (
     SMALL_MODEL,
 )
@@ -112,14 +113,15 @@ def choose_whole_set(given: Mapping[str, Any], *, chooses_list: bool) -> dict[st
     """
     if given.get("envs") or given.get("datasets") or given.keys() >= IN_EVERY_STORED_RUN:
         return {}
-    arguments = dict(read_table()["whole_set"].get(catalog.find(given["env"]).id, {}))
+    env = catalog.find(given["env"]).id
+    arguments = dict(read_table()["whole_set"].get(env, {}))
     kwargs = given.get("env_kwargs", {})
     if not arguments or kwargs.get("task") or kwargs.get("admissible_commands") is False:
         return {}
     if chooses_list and not given.get("start_from"):
         kwargs = {**arguments, **kwargs}
-    if given.get("eval_episodes") == "all":  # needs each variation once
-        del arguments["draw"]
+    if given.get("eval_episodes") == "all":
+        arguments = drop_task_draw(env, arguments)
     return arguments if kwargs.get("admissible_mode") == arguments["admissible_mode"] else {}
 
 
