@@ -120,12 +120,12 @@ def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> Som
     return settings
 
 
-def began_without_recipe(folder: Path, resume: str) -> bool:
-    """Return whether there is a run to resume, and no preset has fitted it to a machine's cards."""
+def read_resumed_values(folder: Path, resume: str) -> dict[str, Any]:
+    """Return the settings of the checkpoint to resume, as stored; none without a checkpoint."""
     for saved in checkpoint.candidates(folder, resume):
         with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
-            return not read_json(checkpoint.settings_path(saved)).get("preset_gpus")
-    return False
+            return dict(read_json(checkpoint.settings_path(saved)))
+    return {}
 
 
 def check_stored(config: Path, settings: RunSettings, run: Path) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 from pz_agents._legacy.old_configs import WITHOUT_RECIPE, complete_old_config
 from pz_agents.algorithms import TRAINERS, Algorithm, find_trainer, load_algorithm, name_algorithm
 from pz_agents.config import has_place, merge_settings, nest_model, parse_settings, set_nested
-from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
+from pz_agents.methods import LEARN, METHODS, method_name, select_trainer, trainer_name
 from pz_agents.models import merge_adapter
 from pz_agents.models.files.folders import holds_model
 from pz_agents.policy_records.play import PlayRecord, read_play_record
@@ -54,7 +54,7 @@ from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.route import Route, choose_route
 from pz_agents.training.configure.sources import list_sources, resolve
 from pz_agents.training.ending import has_open_length
-from pz_agents.training.resuming import began_without_recipe, keep_stored_values, read_stored_run
+from pz_agents.training.resuming import keep_stored_values, read_resumed_values, read_stored_run
 from pz_agents.training.settings import (
     RunSettings,
     SomeSettings,
@@ -123,6 +123,8 @@ def build_settings(
         tasks, weights = _read_start(from_run, {**implied[0].values, **given})
         implied, start = [*implied, tasks], [weights]
     given = nest_model(kind, given)
+    resumed = read_resumed_values(folder, resume) if folder else {}
+    deferred: dict[SettingPath, Any] = {}
     route = Route()
     if names_recommended(given.get("preset")) and kind.own_algorithm:
         with contextlib.suppress(*_WRONG_TYPES):  # validation names the setting
@@ -133,7 +135,12 @@ def build_settings(
                 "preset", RECOMMENDED, reason=route.world_model_reason, warning=route.warning
             )
             implied.append(Source(why, {"world_model": route.world_model}))
+            latent = kind
             kind = find_trainer({**given, "world_model": route.world_model}).Settings
+            if trainer_name(resumed) == "priorzero":
+                # The run stays latent, and takes what text would ignore, such as `device`.
+                ignored = (latent.free & latent.model_fields.keys()) - kind.model_fields.keys()
+                deferred = {(name,): given.pop(name) for name in given.keys() & ignored}
     given = kind._read_given(given)
     list_with = functools.partial(
         list_sources,
@@ -159,7 +166,7 @@ def build_settings(
     if names_recommended(given.get("preset")):
         known = merge_sources([*named, *implied, Source(USER, given), *start]).values
         _check_tasks(known)
-        if folder is not None and began_without_recipe(folder, resume):
+        if resumed and not resumed.get("preset_gpus"):
             known = WITHOUT_RECIPE | known
         try:
             _check_model(known, own, kind.own_algorithm)
@@ -176,6 +183,7 @@ def build_settings(
         settings = fit_memory(settings)
     if folder is not None:
         settings = keep_stored_values(settings, folder, resume)
+        settings = change_values(settings, deferred, dict.fromkeys(deferred, USER))
     return spread_over_gpus(settings) if has_recipe else settings
 
 
