@@ -15,11 +15,6 @@ answer: >-
 seeds: [0]
 defaults: {episodes: 40}
 controls: [planner without search, priorzero without search]
-tables:
-  - title: Every kind of player in small games
-    columns: ["*"]
-    omit_rows: ["unizero, short", "priorzero, short", "grpo, short", "opmd, short", "raft, short",
-                "r3l, short", "zeroshot, short", "random, short"]
 rows:
   # `mini` never saw Sokoban, and GRPO cannot teach it. The matrix `study` has a start for that.
   - &language

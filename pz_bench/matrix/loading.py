@@ -13,6 +13,7 @@ from typing import Any
 from pz_agents.config import parse_settings
 from pz_agents.config.files import SUFFIXES, read_settings_file, read_settings_value
 from pz_agents.training.configure.presets import merge_settings
+from pz_bench.matrix.inclusion import include_matrix, remove_matrix
 from pz_bench.matrix.schema import Matrix, Row
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError, did_you_mean
@@ -63,40 +64,41 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     Raises:
         ConfigError: a key or value is wrong; unknown keys come with the nearest right one.
     """
+    if values.get("include", _SMALL_GRID) != _SMALL_GRID:
+        raise ConfigError(
+            f"{source}: `include` takes only `{_SMALL_GRID}`, not `{values['include']}`"
+        )
     spelled = list(spell_overrides(overrides))
+    shared = [override for override in spelled if not override.startswith(_LOCAL_OVERRIDES)]
+    if not all(map(_SHARED_OVERRIDE.fullmatch, shared)):
+        # Any other override is written for the matrix's own rows and tables.
+        values = _drop_small_grid(values, source)
     own = {key: value for key, value in values.items() if key != "include"}
     for override in spelled:
         own = apply_override(own, override)
     matrix = parse_settings(Matrix, own, source)
-    if "include" not in values:
-        return matrix
-    if values["include"] != _SMALL_GRID:
-        raise ConfigError(
-            f"{source}: `include` takes only `{_SMALL_GRID}`, not `{values['include']}`"
-        )
-    shared = [override for override in spelled if not override.startswith(_LOCAL_OVERRIDES)]
-    if all(map(_SHARED_OVERRIDE.fullmatch, shared)):
-        return _include(matrix, load_matrix(_SMALL_GRID, shared))
-    # Any other override is written for the matrix's own rows and tables, and may not fit these.
+    if "include" in values:
+        return include_matrix(matrix, load_matrix(_SMALL_GRID, shared))
+    return matrix
+
+
+def _drop_small_grid(values: Mapping[str, Any], source: str) -> Mapping[str, Any]:
+    """Return a matrix without `include`, or without what that has added to a loaded one."""
+    marks = [row.get("included") for row in _entries(values, "rows")]
+    if "include" in values:
+        own = {key: value for key, value in values.items() if key != "include"}
+    elif any(marks) and not all(marks):
+        matrix = remove_matrix(parse_settings(Matrix, values, source), load_matrix(_SMALL_GRID))
+        own = matrix.model_dump(mode="json", exclude_unset=True)
+        if not matrix.tables:  # so that `tables.title=` makes one
+            del own["tables"]
+    else:
+        return values
     warn_once(
         f"{source}: the rows of `{_SMALL_GRID}` are left out. Only their seeds and their number "
         "of episodes can be changed"
     )
-    return matrix
-
-
-def _include(matrix: Matrix, other: Matrix) -> Matrix:
-    """Return a matrix that leads with the tables of ``other``.
-
-    Those rows come last, as stored cells are found by their row's number.
-    """
-    included = (row.model_copy(update={"included": True}) for row in other.rows)
-    merged = {
-        "rows": (*matrix.rows, *included),
-        "tables": (*other.tables, *matrix.tables),
-        "display_names": {**other.display_names, **matrix.display_names},
-    }
-    return matrix.model_copy(update=merged)
+    return own
 
 
 def spell_overrides(overrides: Overrides, prefix: str = "") -> Iterator[str]:

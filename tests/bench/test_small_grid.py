@@ -137,6 +137,26 @@ def test_local_override_keeps_the_included_matrix(override):
     assert included == [row for row in plain.rows if row.included] != []
 
 
+@pytest.mark.parametrize("name", ["quickstart", "starter"])
+@pytest.mark.parametrize("override", ["environments=[pz/Sokoban-v0]", "episodes=2"])
+def test_loaded_matrix_takes_overrides_alike(name, override):
+    values = load_matrix(name).model_dump(mode="json", exclude_unset=True)
+    assert load_matrix(values, [override]) == load_matrix(name, [override])
+
+
+def test_matrix_without_tables_gets_its_own():
+    _, table = load_matrix({"include": "small-grid", "rows": ROW}).tables
+    assert table.columns == ("*",)
+    assert {"grpo, short", "random, short"} <= set(table.omit_rows)
+
+
+def test_override_gives_starter_a_table():
+    values = load_matrix("starter").model_dump(mode="json", exclude_unset=True)
+    for source in ("starter", values):
+        [table] = load_matrix(source, ["tables.title=Mine", "tables.columns=[NumberLine]"]).tables
+        assert table.title == "Mine"
+
+
 def test_left_out_matrix_gets_a_warning(caplog):
     warn_once.cache_clear()
     load_matrix({"include": "small-grid", "rows": ROW}, ["max_turns=3"])
@@ -161,10 +181,19 @@ def test_plain_name_means_the_earlier_row(make_cell):
     earlier = make_cell("grpo", "pz/NumberLine-v0", [1], model="mini", train={"choose": True})
     later = make_cell("grpo", "pz/Math-v0", [1], model="mini-math")
     rows = {"grpo · mini": [earlier], "grpo, short": [replace(later, row_label="grpo, short")]}
-    for name in ("grpo", "grpo · mini [choose]"):
-        assert find_named_row(rows, name) == ["grpo · mini"]
+    assert find_named_row(rows, "grpo") == ["grpo · mini"]
     del rows["grpo · mini"]
     assert find_named_row(rows, "grpo") == ["grpo, short"]
+
+
+def test_included_rows_change_no_label(make_cell):
+    own = make_cell("grpo", "pz/NumberLine-v0", [1], model="mini", train={"choose": True})
+    others = [
+        make_cell("grpo", "pz/Math-v0", [1], model="mini-math"),
+        make_cell("grpo", "pz/Sokoban-v0", [1], model="mini", train={"choose": True}),
+    ]
+    included = [replace(cell, row_label="grpo, short", included=True) for cell in others]
+    assert dict(label_rows([own, *included])).keys() == {"grpo · mini [choose]", "grpo, short"}
 
 
 def test_name_means_a_relabelled_own_row(no_data, tmp_path):

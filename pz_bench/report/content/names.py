@@ -284,9 +284,6 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     """
     if name in rows:
         return [name]
-    unmarked = name.removesuffix(" [choose]")  # a table that gains rows may footnote the mark
-    if any(map(_chooses, rows.get(unmarked, ()))):
-        return [unmarked]
     start = "sft+" if name.startswith("sft+") else ""
     algorithm = name.removeprefix(start)
     player = start + algorithms.short_name(algorithm)
@@ -362,12 +359,12 @@ def choosing_environments(cells: Sequence[CellResult]) -> set[str]:
     """Return the ``place_of`` the columns in which every language model chose among the commands.
 
     A footnote says so for these columns. There are none if the models chose everywhere and no row
-    has a label: every name then says it.
+    has a label: every name then says it. Included rows do not change the names of the others.
     """
     models = [cell for cell in cells if cell.spec.model]
     writing = {place_of(cell) for cell in models if not _chooses(cell)}
-    is_footnoted = writing or any(cell.row_label for cell in models)
-    return {place_of(cell) for cell in models} - writing if is_footnoted else set()
+    is_footnoted = any(cell.row_label or not _chooses(cell) for cell in models if not cell.included)
+    return {place_of(cell) for cell in models if is_footnoted or cell.included} - writing
 
 
 def _choose_mark(row: Sequence[CellResult], footnoted: Container[str]) -> str:
