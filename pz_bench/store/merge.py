@@ -205,6 +205,8 @@ def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
     known = {cell.id for cell in ours}
     others = (cell for cell in new.cells if cell.id not in known)
     claims, controls = old.claims or new.claims, old.controls or new.controls
+    new_rows = {cell.row_label for cell in new.cells} - {cell.row_label for cell in old.cells}
+    controls += tuple(name for name in new.controls if name in new_rows and name not in controls)
     title, cells = old.title or new.title, (*ours, *others)
     old = replace(old, question=old.question or new.question, answer=old.answer or new.answer)
     old = replace(old, tables=old.tables or new.tables, published=old.published or new.published)
