@@ -47,23 +47,6 @@ tables:
       before it learns. Its features were designed on ALFWorld and WebShop, and the world model on
       Sokoban and other small games. ScienceWorld gets fewer episodes. So do DRRN and the paper's
       UniZero, in a size for CPUs; they were not tuned for these games. Ranks ignore the budgets.
-  - title: Human goals in ALFWorld
-    columns: ["ALFWorld, human goals"]
-    omit_rows: [no search]
-    note: >-
-      The same games and runs, with one goal for each game by ALFRED's crowd workers. Training saw
-      only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
-      the nearest instruction of training, by a pretrained encoder or by letter trigrams. They have
-      no rank, since each seed's agent is given another run as its setting. SmolLM2 plays the first
-      50 games, and sees no list.
-  - title: Experiments in ScienceWorld
-    columns: ["ScienceWorld, experiments"]
-    training: true
-    note: >-
-      The same variations and turns, with admissible_mode=experiments and simplifications=easy.
-      Training draws all tasks equally. The warm start plays alone in each seed. Over half of its
-      score is partial credit, and nearly all wins are in tasks that a guess can win. The manual's
-      page on ScienceWorld has them by group. Published figures have other protocols.
   - title: The search in Sokoban
     folded: true
     columns: [Sokoban 6×6]
@@ -88,6 +71,23 @@ tables:
       weights and GRPO play the first 50 tasks. Their published cells have one seed, and no tutor.
       Random weights are all trained, and pretrained ones through LoRA.
       In WebShop the model copies its teacher's listed search for the whole instruction.
+  - title: Human goals in ALFWorld
+    columns: ["ALFWorld, human goals"]
+    omit_rows: [no search]
+    note: >-
+      The same games and runs, with one goal for each game by ALFRED's crowd workers. Training saw
+      only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
+      the nearest instruction of training, by a pretrained encoder or by letter trigrams. They have
+      no rank, since each seed's agent is given another run as its setting. SmolLM2 plays the first
+      50 games, and sees no list.
+  - title: Experiments in ScienceWorld
+    columns: ["ScienceWorld, experiments"]
+    training: true
+    note: >-
+      The same variations and turns, with admissible_mode=experiments and simplifications=easy.
+      Training draws all tasks equally. The warm start plays alone in each seed. Over half of its
+      score is partial credit, and nearly all wins are in tasks that a guess can win. The manual's
+      page on ScienceWorld has them by group. Published figures have other protocols.
 published:
   - system: HiPER, Qwen2.5-7B
     source: &hiper HiPER from the README of its code (second-hand)
@@ -207,16 +207,12 @@ rows:
   - <<: [*smol, *alfworld]
     seeds: [31]
     players: [*teacher, *whole, {agent_kwargs: {choose: true}, label: "SmolLM2 taught, with list"}]
-  # The runs above, which have seen only templates, play the human goals.
-  - <<: [*methods, *alfworld]
-    algorithms: [priorzero]
     tests:
       - &human_test
         label: ALFWorld, human goals
         environments: [pz/ALFWorld-v0]
         env_kwargs: &human {split: valid_unseen, goals: human}
-        episodes: 134
-  - {<<: [*smol, *alfworld], seeds: [31], tests: [{<<: *human_test, episodes: 50}]}
+        episodes: 50
   - <<: [&human_goals {column_label: "ALFWorld, human goals", env_kwargs: *human}, *overlap, *alfworld]
   - {<<: [*human_goals, *methods, *alfworld], algorithms: [random]}
   - <<:
@@ -250,6 +246,8 @@ adjust:
     players:
       - &alone {agent_kwargs: {mode: prior}, label: warm start alone}
       - &no_search {agent_kwargs: {simulations: 1}, label: no search}
+  # These runs have seen only templates.
+  - {<<: *priorzero, env: pz/ALFWorld-v0, tests: [{<<: *human_test, episodes: 134}]}
   - <<: *priorzero
     env: pz/Sokoban-v0
     players:

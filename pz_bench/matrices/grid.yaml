@@ -59,6 +59,12 @@ tables:
       of nine replies. "prior + heads" adds the learned heads and the loop penalty, "frozen prior"
       adds MCTS to the same run, and priorzero also teaches its model. In WebShop, Countdown and Math,
       the initial model decodes as GRPO does, so it differs from "prior alone".
+  - title: PriorZero writes the shop's query
+    columns: ["WebShop, own queries"]
+    folded: true
+    note: >-
+      The model above, mini-shop, always sends the template that searches for the whole instruction.
+      The smaller mini-query was pretrained to write the query.
   - title: Further controls
     columns: *six
     rows: [grpo, "grpo, 320 episodes", grpo-shuffled, go-explore, prior alone,
@@ -68,12 +74,6 @@ tables:
     note: >-
       320 episodes are PriorZero's budget; in Math their learning rate is 2e-4 instead of 6e-4.
       grpo-shuffled learns from shuffled rewards. go-explore has no network.
-  - title: PriorZero writes the shop's query
-    columns: ["WebShop, own queries"]
-    folded: true
-    note: >-
-      The model above, mini-shop, always sends the template that searches for the whole instruction.
-      The smaller mini-query was pretrained to write the query.
 seeds: [0, 1, 2]
 controls: [prior alone, hand rule, taught model alone, frozen prior, "frozen prior, no tree",
            "grpo, 320 episodes", go-explore]

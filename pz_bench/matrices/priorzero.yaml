@@ -41,11 +41,6 @@ tables:
       The prior is mini-prior, frozen; † marks a game whose walkthrough it was taught.
       XTX's scores are means of its last training episodes, which grow from 50 turns. MC-DML searches
       with snapshots, for 100 turns. Wiki-Evolve has 110 turns in Temple.
-  - title: The seven games after 1,000 steps
-    folded: true
-    columns: *seven
-    rows: ["priorzero adventure, 1,000 steps", "go-explore adventure, 1,000 steps", random]
-    note: A step in a label is a turn of training.
   - title: Two games that need hidden effects
     folded: true
     columns: [Inhumane, "Murdac*"]
@@ -88,6 +83,11 @@ tables:
       curves, have 60 turns. The prior is frozen. It was taught on walkthroughs and short
       explorations of 30 other Jericho games. "no search" plays the policy head that the search has
       trained.
+  - title: The seven games after 1,000 steps
+    folded: true
+    columns: *seven
+    rows: ["priorzero adventure, 1,000 steps", "go-explore adventure, 1,000 steps", random]
+    note: A step in a label is a turn of training.
 seeds: [0, 1, 2]
 defaults:
   episodes: 1

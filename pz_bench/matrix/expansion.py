@@ -56,6 +56,7 @@ from pz_bench.runner.play_settings import agent_kwargs_of
 from pz_envs import catalog, datasets
 from pz_envs._fetching import find_download, missing_for
 from pz_envs._inspection import find_turn_limit
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError, did_you_mean
 
 _MAX_CELLS = 100_000
@@ -421,7 +422,8 @@ def _evaluations(
     tasks = Tasks(env=spec.env, env_kwargs=spec.env_kwargs, episodes=spec.episodes)
     columns: list[tuple[dict[str, Any], Mapping[str, Any], str]] = [({}, {}, labels.column)]
     if tests and spec.tasks:
-        raise ConfigError(f"{where}: `tasks` would hold for its `tests` too; use only one of them")
+        warn_once(f"{where}: its `tests` are left out, since `tasks` would hold for them too")
+        tests = ()
     for test in tests:
         for env in match_environments(test.environments, f"{where}: tests"):
             episodes = test.episodes
