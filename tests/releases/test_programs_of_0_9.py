@@ -1,4 +1,4 @@
-"""Pickles and settings of release 0.9.0."""
+"""Pickles, settings and matrices of release 0.9.0."""
 
 from dataclasses import fields
 
@@ -9,8 +9,13 @@ from pz_agents import load_agent, train
 from pz_agents.acting.warm_start.policy import WarmPolicy
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.profile import Profile
-from pz_agents.training.run import settings_of
+from pz_agents.training.run import read_settings, settings_of
+from pz_bench import store
+from pz_bench.cell import CellSpec
+from pz_bench.matrix import expand, load_matrix
+from pz_bench.store.merge import _unite_suites
 from pz_envs import make_env
+from pz_envs.scienceworld.tasks import episodes
 
 
 @pytest.mark.slow
@@ -48,3 +53,57 @@ def test_old_config_with_a_model_gains_no_setting():
     values = settings_of(given).resolved() | {"format_version": 9, "model": "tiny"}
     assert values["warm_start"].pop("random_play")
     assert not settings_of(values).warm_start.random_play
+
+
+@pytest.mark.slow
+def test_latent_run_resumes_with_a_device(tmp_path, monkeypatch, caplog, no_plots):
+    given = {"algorithm": "priorzero", "preset": "recommended", "env": "pz/Sokoban-v0"}
+    given |= {"episodes_per_step": 2, "max_turns": 2, "verdict_episodes": 0, "out": tmp_path}
+    with monkeypatch.context() as patch:  # in 0.9.0 any `device` selected the latent model
+        patch.setattr("pz_agents.training.configure.route.LATENT_SETTINGS", {"device"})
+        train(**given, steps=1, device="auto")
+    train(**given, steps=2, device="cpu")
+    assert read_settings(tmp_path).device == "cpu"
+    assert "is ignored" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.java
+def test_resumed_run_plays_all_of_scienceworld(tmp_path, monkeypatch, caplog, no_plots):
+    tasks = episodes("boil", "train")[:1] + episodes("melt", "train")[:2]
+    monkeypatch.setattr("pz_envs.scienceworld.env.episodes", lambda *_: tasks)
+    given = {"algorithm": "drrn", "preset": "smoke", "env": "pz/ScienceWorld-v0", "max_turns": 1}
+    given["env_kwargs"] = {"admissible_mode": "experiments", "draw": "task"}
+    train(**given, steps=1, eval_episodes=0, verdict_episodes=0, out=tmp_path)
+    train(steps=2, eval_episodes="all", out=tmp_path)
+    assert "of 3 evaluated tasks" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "index", "title"),
+    [
+        ("from-rewards", 2, "A pretrained model, taught without demonstrations"),
+        ("grid", 2, "PriorZero writes the shop's query"),
+        ("priorzero", 4, "The papers' MCTS"),
+    ],
+)
+def test_table_keeps_its_index(name, index, title):
+    assert load_matrix(name).tables[index].title == title
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("overrides", [[], ["rows.0.tasks=[1, 2]", "rows.0.episodes=2"]])
+def test_row_override_leaves_no_full_training(overrides):
+    matrix = load_matrix("from-rewards", ["rows.0.train.steps=3", *overrides])
+    rows = [row for row in matrix.rows if row.column_label == "ALFWorld unseen"]
+    rows = [row for row in rows if row.label == "{algorithm}"]
+    cells = expand(matrix.model_copy(update={"rows": rows}))
+    assert {cell.train.get("steps") for cell in cells if cell.algorithm == "priorzero"} == {3}
+
+
+def test_merged_row_stays_a_control():
+    spec = CellSpec(algorithm="random", env="pz/NumberLine-v0")
+    cells = tuple(store.SuiteCell(label, spec, row_label=label) for label in "abc")
+    old = store.Suite("table", cells=cells[:2], controls=("a",))
+    new = store.Suite("table", cells=cells, controls=("a", "b", "c"))
+    assert _unite_suites(old, new).controls == ("a", "c")
