@@ -206,13 +206,18 @@ rows:
   - {<<: [*short, *smol, *alfworld], label: SmolLM2 by GRPO, algorithms: [grpo]}
   - <<: [*smol, *alfworld]
     seeds: [31]
-    players: [*teacher, *whole, {agent_kwargs: {choose: true}, label: "SmolLM2 taught, with list"}]
+    players: [*teacher, {agent_kwargs: {choose: true}, label: "SmolLM2 taught, with list"}, *whole]
+  # The runs above, which have seen only templates, play the human goals.
+  - <<: [*methods, *alfworld]
+    algorithms: [priorzero]
+    copy_of: 0
     tests:
       - &human_test
         label: ALFWorld, human goals
         environments: [pz/ALFWorld-v0]
         env_kwargs: &human {split: valid_unseen, goals: human}
-        episodes: 50
+        episodes: 134
+  - {<<: [*smol, *alfworld], seeds: [31], copy_of: 20, tests: [{<<: *human_test, episodes: 50}]}
   - <<: [&human_goals {column_label: "ALFWorld, human goals", env_kwargs: *human}, *overlap, *alfworld]
   - {<<: [*human_goals, *methods, *alfworld], algorithms: [random]}
   - <<:
@@ -246,8 +251,6 @@ adjust:
     players:
       - &alone {agent_kwargs: {mode: prior}, label: warm start alone}
       - &no_search {agent_kwargs: {simulations: 1}, label: no search}
-  # These runs have seen only templates.
-  - {<<: *priorzero, env: pz/ALFWorld-v0, tests: [{<<: *human_test, episodes: 134}]}
   - <<: *priorzero
     env: pz/Sokoban-v0
     players:

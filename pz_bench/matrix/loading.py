@@ -76,10 +76,22 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     own = {key: value for key, value in values.items() if key != "include"}
     for override in spelled:
         own = apply_override(own, override)
-    matrix = parse_settings(Matrix, own, source)
+    matrix = _drop_stale_copies(parse_settings(Matrix, own, source), spelled)
     if "include" in values:
         return include_matrix(matrix, load_matrix(_SMALL_GRID, shared))
     return matrix
+
+
+def _drop_stale_copies(matrix: Matrix, overrides: Sequence[str]) -> Matrix:
+    """Return a matrix without each row that is the `copy_of` an overridden one."""
+    changed = {int(match[1]) for text in overrides if (match := re.match(r"rows\.(\d+)", text))}
+    rows = []
+    for number, row in enumerate(matrix.rows):
+        if row.copy_of in changed and number not in changed:
+            warn_once(f"{matrix.name}: rows.{number} is left out, as a copy of rows.{row.copy_of}")
+        else:
+            rows.append(row)
+    return matrix.model_copy(update={"rows": tuple(rows)})
 
 
 def _drop_small_grid(values: Mapping[str, Any], source: str) -> Mapping[str, Any]:

@@ -115,6 +115,10 @@ class Row(SeededSettings):
     skip_adjust: bool = False
     """No entry of `adjust` changes this row."""
 
+    copy_of: int | None = None
+    """The number of a row that this one repeats, to give some of its cells `tests`. A `--set` for
+    that row alone leaves this one out."""
+
     included: bool = False
     """Set in the rows that `include: small-grid` adds. They are measured first. `-a`, `-e` and
     `--model` leave them out, and so does a `--set` for all rows, but for seeds and episodes."""

@@ -91,14 +91,27 @@ def test_table_keeps_its_index(name, index, title):
     assert load_matrix(name).tables[index].title == title
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("overrides", [[], ["rows.0.tasks=[1, 2]", "rows.0.episodes=2"]])
-def test_row_override_leaves_no_full_training(overrides):
-    matrix = load_matrix("from-rewards", ["rows.0.train.steps=3", *overrides])
-    rows = [row for row in matrix.rows if row.column_label == "ALFWorld unseen"]
-    rows = [row for row in rows if row.label == "{algorithm}"]
-    cells = expand(matrix.model_copy(update={"rows": rows}))
-    assert {cell.train.get("steps") for cell in cells if cell.algorithm == "priorzero"} == {3}
+@pytest.mark.parametrize(
+    ("overrides", "copied"),
+    [
+        (["rows.2.episodes=3"], [0, 20]),
+        (["rows.0.train.steps=3"], [20]),
+        (["rows.20.players.1.label=mine"], [0]),
+        (["rows.0.episodes=3", "rows.21.episodes=3"], [0, 20]),
+    ],
+)
+def test_overridden_row_loses_its_copy(overrides, copied):
+    rows = load_matrix("from-rewards", overrides).rows
+    assert [row.copy_of for row in rows if row.tests] == copied
+    assert rows[20].players[1].agent_kwargs == {"choose": True}
+
+
+def test_tasks_leave_tests_out(caplog):
+    row = {"algorithms": ["drrn"], "environments": ["pz/NumberLine-v0"], "train": {"steps": 1}}
+    row["tests"] = [{"environments": ["pz/Sokoban-v0"], "episodes": 1}]
+    cells = expand(load_matrix({"name": "picked", "rows": [row]}, ["tasks=[1, 2]"]))
+    assert [cell.env for cell in cells] == ["pz/NumberLine-v0"]
+    assert "its `tests` are left out" in caplog.text
 
 
 def test_merged_row_stays_a_control():
