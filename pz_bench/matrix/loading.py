@@ -76,22 +76,29 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     own = {key: value for key, value in values.items() if key != "include"}
     for override in spelled:
         own = apply_override(own, override)
-    matrix = _drop_stale_copies(parse_settings(Matrix, own, source), spelled)
+    matrix = _drop_stale_copies(parse_settings(Matrix, own, source))
     if "include" in values:
         return include_matrix(matrix, load_matrix(_SMALL_GRID, shared))
     return matrix
 
 
-def _drop_stale_copies(matrix: Matrix, overrides: Sequence[str]) -> Matrix:
-    """Return a matrix without each row that is the `copy_of` an overridden one."""
-    changed = {int(match[1]) for text in overrides if (match := re.match(r"rows\.(\d+)", text))}
+def _drop_stale_copies(matrix: Matrix) -> Matrix:
+    """Return a matrix without each row that differs from the one that it is a `copy_of`."""
     rows = []
     for number, row in enumerate(matrix.rows):
-        if row.copy_of in changed and number not in changed:
-            warn_once(f"{matrix.name}: rows.{number} is left out, as a copy of rows.{row.copy_of}")
-        else:
+        copied = row.copy_of
+        if copied is None or (copied < number and _repeats(row, matrix.rows[copied])):
             rows.append(row)
+        else:
+            warn_once(f"{matrix.name}: rows.{number} is left out: it is no copy of rows.{copied}")
     return matrix.model_copy(update={"rows": tuple(rows)})
+
+
+def _repeats(row: Row, original: Row) -> bool:
+    """Return whether ``original`` has every training of ``row``."""
+    may_differ = {"algorithms", "tests", "players", "copy_of"}
+    has_settings = row.model_dump(exclude=may_differ) == original.model_dump(exclude=may_differ)
+    return has_settings and set(row.algorithms) <= set(original.algorithms)
 
 
 def _drop_small_grid(values: Mapping[str, Any], source: str) -> Mapping[str, Any]:

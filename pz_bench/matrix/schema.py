@@ -115,9 +115,9 @@ class Row(SeededSettings):
     skip_adjust: bool = False
     """No entry of `adjust` changes this row."""
 
-    copy_of: int | None = None
-    """The number of a row that this one repeats, to give some of its cells `tests`. A `--set` for
-    that row alone leaves this one out."""
+    copy_of: int | None = pydantic.Field(default=None, ge=0)
+    """The number of an earlier row that this one repeats, to give some of its cells `tests`. If
+    their other settings differ, as after a `--set` for one of them, this row is left out."""
 
     included: bool = False
     """Set in the rows that `include: small-grid` adds. They are measured first. `-a`, `-e` and

@@ -96,7 +96,9 @@ def test_table_keeps_its_index(name, index, title):
     [
         (["rows.2.episodes=3"], [0, 20]),
         (["rows.0.train.steps=3"], [20]),
-        (["rows.20.players.1.label=mine"], [0]),
+        (["rows.0.algorithms=[random]"], [20]),
+        (["rows.20.seeds=[1]"], [0]),
+        (["train.steps=3", "seeds=[1]"], [0, 20]),
         (["rows.0.episodes=3", "rows.21.episodes=3"], [0, 20]),
     ],
 )
@@ -104,6 +106,12 @@ def test_overridden_row_loses_its_copy(overrides, copied):
     rows = load_matrix("from-rewards", overrides).rows
     assert [row.copy_of for row in rows if row.tests] == copied
     assert rows[20].players[1].agent_kwargs == {"choose": True}
+
+
+def test_edited_row_loses_its_copy():
+    values = load_matrix("from-rewards").model_dump(mode="json", exclude_unset=True)
+    values["rows"][0]["train"]["steps"] = 3
+    assert [row.copy_of for row in load_matrix(values).rows if row.tests] == [20]
 
 
 def test_tasks_leave_tests_out(caplog):
