@@ -210,14 +210,14 @@ rows:
   # The runs above, which have seen only templates, play the human goals.
   - <<: [*methods, *alfworld]
     algorithms: [priorzero]
-    copy_of: 0
+    is_copy: true
     tests:
       - &human_test
         label: ALFWorld, human goals
         environments: [pz/ALFWorld-v0]
         env_kwargs: &human {split: valid_unseen, goals: human}
         episodes: 134
-  - {<<: [*smol, *alfworld], seeds: [31], copy_of: 20, tests: [{<<: *human_test, episodes: 50}]}
+  - {<<: [*smol, *alfworld], seeds: [31], is_copy: true, tests: [{<<: *human_test, episodes: 50}]}
   - <<: [&human_goals {column_label: "ALFWorld, human goals", env_kwargs: *human}, *overlap, *alfworld]
   - {<<: [*human_goals, *methods, *alfworld], algorithms: [random]}
   - <<:

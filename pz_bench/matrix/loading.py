@@ -83,20 +83,20 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
 
 
 def _drop_stale_copies(matrix: Matrix) -> Matrix:
-    """Return a matrix without each row that differs from the one that it is a `copy_of`."""
+    """Return a matrix without the copies that repeat no row, unless it has only copies."""
+    originals = [row for row in matrix.rows if not row.is_copy]
     rows = []
     for number, row in enumerate(matrix.rows):
-        copied = row.copy_of
-        if copied is None or (copied < number and _repeats(row, matrix.rows[copied])):
-            rows.append(row)
+        if row.is_copy and originals and not any(_repeats(row, other) for other in originals):
+            warn_once(f"{matrix.name}: rows.{number} is left out, since it repeats no other row")
         else:
-            warn_once(f"{matrix.name}: rows.{number} is left out: it is no copy of rows.{copied}")
+            rows.append(row)
     return matrix.model_copy(update={"rows": tuple(rows)})
 
 
 def _repeats(row: Row, original: Row) -> bool:
     """Return whether ``original`` has every training of ``row``."""
-    may_differ = {"algorithms", "tests", "players", "copy_of"}
+    may_differ = {"algorithms", "tests", "players", "is_copy"}
     has_settings = row.model_dump(exclude=may_differ) == original.model_dump(exclude=may_differ)
     return has_settings and set(row.algorithms) <= set(original.algorithms)
 

@@ -115,9 +115,8 @@ class Row(SeededSettings):
     skip_adjust: bool = False
     """No entry of `adjust` changes this row."""
 
-    copy_of: int | None = pydantic.Field(default=None, ge=0)
-    """The number of an earlier row that this one repeats, to give some of its cells `tests`. If
-    their other settings differ, as after a `--set` for one of them, this row is left out."""
+    is_copy: bool = False
+    """This row repeats another to give it `tests`, and is left out once their settings differ."""
 
     included: bool = False
     """Set in the rows that `include: small-grid` adds. They are measured first. `-a`, `-e` and
