@@ -14,7 +14,7 @@ import hashlib
 import json
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -31,6 +31,7 @@ from pz_envs.jericho.commands import (
 )
 from pz_envs.jericho.console import READ_CHAR, Console, interruptible
 from pz_envs.jericho.games import GAMES, MIT_ZORK1_MD5
+from pz_envs.jericho.objects import ObjectTable
 
 _KEYS = {"enter": "", "return": "", "space": " "}
 _KEY_COMMANDS = ("enter", "q")
@@ -49,6 +50,8 @@ _ZORK1_MD5 = next(game.md5 for game in GAMES if game.name == "zork1")
 _ZORK1_STATUS = re.compile(r"\A[^\n]*Moves: *-?\d+ *\n")
 _ZORK1_WON = "Inside the Barrow"
 _ZORK1_OVER = "****  You have died  ****"
+_ZORK1_THIEF, _ZORK1_TOUCHED = 164, 3
+"""The object and the attribute of release 119 that jericho leaves out of release 88's hash."""
 _WON = re.compile(r"\*{3}\s*(?:You|I) have won\b")
 """What games say of a victory that jericho does not know."""
 _PAUSE = re.compile(r"(?i)\b(?:hit|press|type) (?:the |a )?\W?(?:return|enter)\b[^\n]{0,40}\s*\Z")
@@ -280,6 +283,8 @@ class Engine:
 
     def world(self) -> str:
         """Return a hash of the story's objects, see ``hash_world``."""
+        if self._mit:
+            return hash_world(self._frotz, wanderers=[_ZORK1_THIEF], ignored=[_ZORK1_TOUCHED])
         return hash_world(self._frotz)
 
     def save(self) -> bytes:
@@ -468,12 +473,25 @@ def _read_bindings(md5: str) -> tuple[tuple[str, ...], RefusedVerbs]:
     return walkthrough, refused_verbs(bindings["grammar"], bindings["max_word_length"])
 
 
-def hash_world(frotz: Any) -> str:
+def hash_world(
+    frotz: Any, *, wanderers: Collection[int] = (), ignored: Collection[int] = ()
+) -> str:
     """Return a hash of where all objects are and of their attributes.
 
-    Turn counters do not count, nor, in games that jericho knows, those who wander about by chance.
-    It is what ``FrotzEnv.get_world_state_hash`` hashes, without writing every object as text.
+    Turn counters do not count, nor those who wander about by chance. In a story that jericho knows,
+    it is what ``FrotzEnv.get_world_state_hash`` hashes, without writing every object as text.
+    In any other story jericho sees no objects, so they are read from the story's own table.
+
+    Args:
+        frotz: a ``jericho.FrotzEnv``.
+        wanderers: in an unknown story, the objects whose place does not count.
+        ignored: in an unknown story, the attributes that only record what was seen.
     """
+    lib = frotz.frotz_lib
+    if lib.get_num_world_objs() <= 0:
+        memory = ctypes.create_string_buffer(lib.getRAMSize())
+        lib.getRAM(memory)
+        return hashlib.md5(ObjectTable(memory.raw).describe_world(wanderers, ignored)).hexdigest()
     objects = bytes(frotz.get_world_objects(clean=True))
     return hashlib.md5(objects + frotz._get_special_ram().tobytes()).hexdigest()
 

@@ -5,7 +5,9 @@ The layout is that of the Z-Machine Standards Document 1.1, section 12.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+
+import numpy as np
 
 PARENT, SIBLING, CHILD = range(3)
 
@@ -90,6 +92,21 @@ class ObjectTable:
         """Return, for each byte of attributes after the first four, its address in every object."""
         end = self._address(self.count + 1)
         return [range(self._start + at, end, self._entry) for at in range(4, self._flags)]
+
+    def describe_world(self, wanderers: Collection[int], ignored: Collection[int]) -> bytes:
+        """Return each object's attributes and parent. The order of siblings does not count.
+
+        Args:
+            wanderers: the objects whose parent is left out.
+            ignored: the numbers of the attributes that are left out.
+        """
+        table = np.frombuffer(self.memory, np.uint8, self.count * self._entry, self._start)
+        world = table.reshape(self.count, self._entry)[:, : self._flags + self._link].copy()
+        for attribute in ignored:
+            world[:, attribute // 8] &= 0xFF ^ (0x80 >> attribute % 8)
+        for number in wanderers:
+            world[number - 1, self._flags :] = 0
+        return world.tobytes()
 
     def _chain(self, number: int, kind: int) -> list[int]:
         chain: list[int] = []

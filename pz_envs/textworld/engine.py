@@ -32,6 +32,8 @@ _REFUSED = refused_verbs("", length=9)
 _FRAMEWORK = re.compile(r"(?i)\btw-|\brestrict\b")
 _LONGEST_READ = 10_000
 _KEPT = 16
+_BOOKKEEPING = (11, 21, 31, 35, 36)
+"""Inform 7's attributes for its descriptions: handled, visited, mentioned, and two work flags."""
 
 _SCORE = re.compile(r"<score>\n\s*(-?\d+)\s*</score>")
 _INFOS = re.compile(r"<(score|moves)>\n[^<]*</\1>")
@@ -142,8 +144,8 @@ class Engine:
         return self._report(self._show(raw), accepted=bool(scores) or self._over)
 
     def world(self) -> str:
-        """Return a hash of the game's objects, see ``hash_world``."""
-        return hash_world(self._frotz)
+        """Return a hash of the game's objects, and the score: no attribute shows a cut."""
+        return f"{hash_world(self._frotz, ignored=_BOOKKEEPING)} {self._score}"
 
     def save(self) -> bytes:
         """Return the whole state: memory, stack, registers and bookkeeping."""

@@ -202,6 +202,20 @@ def test_a_command_is_valid_when_the_game_takes_a_turn(
     assert "<score>" not in observation
 
 
+@pytest.mark.slow
+def test_state_key_follows_the_world_and_not_what_was_seen(env: TextWorldEnv, packed: Path) -> None:
+    env.reset(seed=0)
+    keys = [env.state_key()]
+    commands = [c for c in _walkthrough(packed) if not c.startswith(("inventory", "examine"))]
+    for command in commands[:-1]:
+        env.step(command)
+        keys.append(env.state_key())
+        for glance in ("look", "inventory", "examine cookbook"):
+            env.step(glance)
+            assert env.state_key() == keys[-1]
+    assert len(set(keys)) == len(commands) > 2
+
+
 def test_leaving_the_walkthrough_ends_the_experts_advice(env: TextWorldEnv) -> None:
     env.reset(seed=0)
     first = env.expert_action()
