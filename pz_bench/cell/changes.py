@@ -34,6 +34,7 @@ from pz_envs._records.splits import SPLIT_RULE
 from pz_envs._version import version_key
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import ConfigError
+from pz_envs.jericho.games import MIT_ZORK1
 
 
 class Effect(Enum):
@@ -299,6 +300,20 @@ def _lost_hub_record(cell: _Stored) -> bool:
     return False
 
 
+def _compared_constant_keys(cell: _Stored) -> bool:
+    """Return whether a training read ``state_key`` in TextWorld, or in Zork I release 119."""
+    train = cell.identity.get("spec", {}).get("train", {})
+    games = str([cell.spec.env, train.get("env"), train.get("envs")])
+    is_mit = MIT_ZORK1.files[0].sha256 in str(cell.identity.get("data"))
+    if not (is_mit or "pz/TextWorld" in games):
+        return False
+    language = train.get("language") or {}
+    is_hidden = cell.spec.env_kwargs.get("admissible_commands") is False
+    proposes = bool(language) and (is_hidden or language.get("propose") == "always")
+    groups_states = base_name(cell.spec.algorithm) in ("gigpo", "graphgpo")
+    return groups_states or proposes or _writes_unlisted_commands(cell)
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -406,5 +421,8 @@ CHANGES = (
            stored=lambda cell: _trained_with(cell, "warm_start")
            and any(episode.success and episode.reward < 0 for episode in cell.episodes)
            and not cell.spec.env.startswith("pz/")),
+    Change("state-keys", "0.11.0", MARK,
+           "all states of a TextWorld game, or of Zork I release 119, had the same key",
+           stored=_compared_constant_keys),
 )
 # fmt: on

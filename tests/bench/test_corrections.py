@@ -21,6 +21,7 @@ from pz_bench.matrix.suites import update_suite
 from pz_bench.runner.cell_process import _carry_changes
 from pz_bench.scores.eligibility import list_reasons
 from pz_bench.store.files import EPISODES
+from pz_envs.jericho.games import MIT_ZORK1
 
 
 def parts_of(algorithm, **train):
@@ -254,3 +255,18 @@ def test_misread_tags_mark_a_cell(source, template, invalid, names, make_cell, t
     episodes = [SimpleNamespace(invalid=invalid)]
     cell = replace(cell, spec=spec, episodes=episodes, play={"template": template}, release="0.7.0")
     assert [change.name for change in list_changes(cell, Effect.MARK)] == names
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "env", "story", "is_marked"),
+    [
+        ("gigpo", "pz/Zork1-v0", MIT_ZORK1.files[0].sha256, True),
+        ("graphgpo", "pz/TextWorldCoin-v0", "", True),
+        ("gigpo", "pz/Zork1-v0", "release 88", False),
+        ("grpo", "pz/Zork1-v0", MIT_ZORK1.files[0].sha256, False),
+    ],
+)
+def test_constant_state_keys_mark_a_cell(algorithm, env, story, is_marked, make_cell):
+    cell = make_cell(algorithm, env, [1], model="tiny")
+    cell = replace(cell, identity={"data": {"story": story}}, release="0.10.0")
+    assert [change.name for change in list_changes(cell, Effect.MARK)] == ["state-keys"] * is_marked
