@@ -310,7 +310,7 @@ def _compared_constant_keys(cell: _Stored) -> bool:
     language = train.get("language") or {}
     is_hidden = cell.spec.env_kwargs.get("admissible_commands") is False
     proposes = bool(language) and (is_hidden or language.get("propose") == "always")
-    groups_states = base_name(cell.spec.algorithm) in ("gigpo", "graphgpo")
+    groups_states = cell.spec.algorithm in ("gigpo", "graphgpo")
     return groups_states or proposes or _writes_unlisted_commands(cell)
 
 
