@@ -15,9 +15,7 @@ from pz_agents.training.configure.cases import (
     is_large,
     read_case,
 )
-from pz_agents.training.configure.default_rate import (
-    imitation_rate,
-)
+from pz_agents.training.configure.default_rate import count_parameters, imitation_rate
 from pz_agents.training.configure.origins import Source, merge_sources
 from pz_agents.training.configure.presets import (
     split_names,
@@ -27,6 +25,9 @@ _SMALL_MODEL_RATE = 5e-4
 """Tuned with SmolLM2-135M on ALFWorld's seen games, as is the next."""
 
 _SMALL_ADAPTER_RATE = 1e-3
+
+_MEASURED_ADAPTERS = 1e9
+"""Models below this size get that rate for an adapter. It was measured at 135 M and 360 M."""
 
 
 def plan_warm_start(given: Mapping[str, Any], trainer: str, model: str | None) -> Iterator[Source]:
@@ -82,7 +83,8 @@ def _plan_teaching(given: Mapping[str, Any], model: str, steps_before: int) -> I
         )
         rank = learner.get("lora_rank", ADAPTER_RANK if has_adapter else 0)
         rate = _SMALL_ADAPTER_RATE if rank else _SMALL_MODEL_RATE
-        rate = imitation_rate(model, adapter=bool(rank)) or rate
+        if not (rank and 0 < count_parameters(model) < _MEASURED_ADAPTERS):
+            rate = imitation_rate(model, adapter=bool(rank)) or rate
         values = {"lora_rank": rank, "learning_rate": rate}
         yield explain("the model's size", {"language_learner": values})
 
