@@ -165,7 +165,8 @@ def retry_figures(trajectories: Sequence[Trajectory]) -> dict[str, float]:
 
     ``reward``, ``success``, ``turns`` and ``truncated`` are of base attempts, the policy's own
     play. ``improve`` is the share of retries that earned more than what they repeat,
-    ``improve_per_base`` counts the same over all base attempts. Means over nothing are 0.
+    ``improve_per_base`` counts the same over all base attempts. ``retries_per_loss`` is the share
+    of the ``lost_attempts`` that were retried. Means over nothing are 0.
     """
     kinds: dict[str, list[Trajectory]] = {name: [] for name in (*EXPLORE, *META)}
     for item in trajectories:
@@ -174,6 +175,8 @@ def retry_figures(trajectories: Sequence[Trajectory]) -> dict[str, float]:
     by_key = {item.key: item for item in bases}
     pairs = [(by_key[repeats(item)], item) for item in retries if repeats(item) in by_key]
     better = sum(retry.status == "ok" and retry.reward > base.reward for base, retry in pairs)
+    losses = sum(item.status == "ok" and not item.success for item in bases)
+    retried_losses = sum(not base.success for base, _ in pairs)
     tokens = {
         "base_tokens": sum(item.sampled_tokens for item in [*bases, *kinds["fill"]]),
         "retry_tokens": sum(_tokens_from(item, pivot_of(item)) for item in retries),
@@ -193,6 +196,9 @@ def retry_figures(trajectories: Sequence[Trajectory]) -> dict[str, float]:
         "improve_per_base": better / max(len(bases), 1),
         "base_attempts": float(len(bases)),
         "retries": float(len(retries)),
+        "lost_attempts": float(losses),
+        "retried_losses": float(retried_losses),
+        "retries_per_loss": retried_losses / max(losses, 1),
         "scripted_retries": float(sum(item.kind.startswith(SCRIPTED) for item in retries)),
         "pivot": _mean([pivot_of(item) for item in retries]),
         "replay_diverged": float(sum(_diverged(item) for item in retries)),

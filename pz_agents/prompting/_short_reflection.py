@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
+from pz_agents.models.grammar import Grammar, OneOf
 from pz_agents.models.protocol import LanguageModel, past_reply
 from pz_agents.prompting import _short_report
 from pz_agents.prompting.reflection import Report, Verdict
@@ -15,6 +16,9 @@ from pz_envs.replies import parse_reply
 
 REPORT_TOKENS = 64
 """Most tokens of a short report: two commands and two labels."""
+
+_MAX_QUOTED_BEFORE = 2  # a longer quote may not fit into a report
+_MAX_REPORTS = 1000  # a grammar takes longer to compile with each
 
 _REPORT = re.compile(_short_report.write_report("(.+?)", "(.+)"), re.DOTALL)
 
@@ -46,6 +50,31 @@ def report_prompt(
     return shorten(request)
 
 
+def loss_report_grammar(
+    episode: Trajectory, lists: Sequence[Sequence[str]], rng: np.random.Generator
+) -> Grammar | None:
+    """Return the grammar of reports that blame a played command and name another listed one.
+
+    Args:
+        episode: a lost episode.
+        lists: the admissible commands of each of its turns.
+        rng: draws the reports that are allowed, where there are too many.
+
+    Returns:
+        None if no turn had another command.
+    """
+    played = [_read_command(step.action) for step in episode.steps]
+    reports = []
+    for turn, (command, commands) in enumerate(zip(played, lists, strict=False)):
+        quote = _short_report.quote_turn(played, turn)
+        if command and quote.count(_short_report.AFTER) <= _MAX_QUOTED_BEFORE:
+            others = (other for other in commands if _normalize(other) != _normalize(command))
+            reports += [_short_report.write_report(quote, other) for other in others]
+    if len(reports) > _MAX_REPORTS:
+        reports = [reports[index] for index in rng.choice(len(reports), _MAX_REPORTS, False)]
+    return Grammar.sequence(OneOf(reports)) if reports else None
+
+
 def parse_short_report(text: str, episode: Trajectory) -> Report:
     """Return the report that ``text`` holds; its suggestion is the better command.
 
@@ -72,5 +101,12 @@ def parse_short_report(text: str, episode: Trajectory) -> Report:
 
 def _command(reply: str) -> str:
     """Return what two replies with the same command share."""
-    command = parse_reply(reply, "answer" if "<answer>" in reply else "action", "auto").command
-    return " ".join((command or reply).lower().split())
+    return _normalize(_read_command(reply) or reply)
+
+
+def _read_command(reply: str) -> str:
+    return parse_reply(reply, "answer" if "<answer>" in reply else "action", "auto").command or ""
+
+
+def _normalize(command: str) -> str:
+    return " ".join(command.lower().split())

@@ -24,11 +24,16 @@ from weakref import WeakSet
 import pydantic
 
 from pz_agents.config import Settings
-from pz_agents.models.grammar import can_constrain
+from pz_agents.models.grammar import Grammar, can_constrain
 from pz_agents.models.protocol import GenerateRequest, training_sample
 from pz_agents.prompting._rescoring import mark_unscored, rescore
 from pz_agents.prompting._retry_agents import GuidedAgent, Moment, Place, Plan, Recorder, replay
-from pz_agents.prompting._short_reflection import REPORT_TOKENS, parse_short_report, report_prompt
+from pz_agents.prompting._short_reflection import (
+    REPORT_TOKENS,
+    loss_report_grammar,
+    parse_short_report,
+    report_prompt,
+)
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Conversation, reply_tag, write_reply
 from pz_agents.prompting.reflection import (
@@ -44,7 +49,7 @@ from pz_agents.rollout.programs import RolloutContext, Task
 from pz_agents.types import Ids, Sample, Step, Trajectory
 from pz_envs.errors import ConfigError
 from pz_envs.replies import parse_reply
-from pz_envs.seeding import derive_seed
+from pz_envs.seeding import derive_seed, generator
 
 Reflector = Callable[[Trajectory, Sequence[str | None]], Report | str | None]
 """``(episode, the expert's command at each step or None) -> report, its text, or None``."""
@@ -87,6 +92,14 @@ class RetryOptions(Settings):
     """Who says whether an attempt succeeded. With `game`, a lost attempt never counts as perfect,
     and a `json` report is sampled under a grammar of its five fields. `report` believes a freely
     written report, as R3L's own code does."""
+
+    retry_losses: bool = False
+    """Retry every lost attempt where commands are listed. A short report on it must blame a played
+    command and name another listed one, and `auto` takes that form if the model cannot write JSON.
+    After an unreadable report, the retry begins at a random turn, without guidance."""
+
+    train_win_reports: bool = True
+    """Train on the reports about won attempts too."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -135,11 +148,15 @@ def reflect_retry(
     form = options.report
     if form == "auto":
         form = getattr(agent.model, "report_form", "json")
+        needs_retries = any(_must_retry(base, moments[base.key], options) for base in ended)
+        if form == "json" and needs_retries and not _can_write_json(agent, options):
+            form = "short"
     is_short = form in ("short", "scored")
     if reflector is None:
         reflect = partial(_reflect_briefly, tells_reward=form == "scored") if is_short else _reflect
         reflections = reflect(agent, ended, moments, options, context.seed)
-        _warn_if_unreadable(agent, reflections)
+        if not any(_must_retry(base, moments[base.key], options) for base in ended):
+            _warn_if_unreadable(agent, reflections)
     else:
         reflections = [_ask(reflector, base, moments[base.key]) for base in ended]
     prefix = "" if reflector is None else SCRIPTED
@@ -159,6 +176,11 @@ def reflect_retry(
         for item in again
         if item.report is not None and item.report.retry_from_step is not None
     }
+    advised = set(plans)
+    for base in (item.base for item in again):
+        if _key(base, "retry") not in plans and _must_retry(base, moments[base.key], options):
+            pivot = int(generator(context.seed, "pivot", base.key).integers(len(base.steps)))
+            plans[_key(base, "retry")] = Plan(base, moments[base.key], "", pivot, "none")
     specs = [
         _second_attempt(plan.base, f"{prefix}retry", attempts, key, plan.resume)
         for key, plan in plans.items()
@@ -176,9 +198,14 @@ def reflect_retry(
             retried.append(played)
         else:
             yield played
-    learned = {plans[item.key].base.key: is_better(plans[item.key].base, item) for item in retried}
+    learned = {
+        plans[item.key].base.key: item.key in advised and is_better(plans[item.key].base, item)
+        for item in retried
+    }
+    untrained = set() if options.train_win_reports else {base.key for base in ended if base.success}
+    worth = learned | dict.fromkeys(untrained, False)
     reports = [
-        _reflection_episode(item, 3 * attempts, prefix, learned.get(item.base.key))
+        _reflection_episode(item, 3 * attempts, prefix, worth.get(item.base.key))
         for item in reflections
     ]
     yield from _with_own_log_probs(agent, [*retried, *reports], context.needs_log_probs)
@@ -221,6 +248,24 @@ def expert_report(base: Trajectory, expert: Sequence[str | None]) -> Report | No
     return None
 
 
+def _must_retry(base: Trajectory, moments: Sequence[Moment], options: RetryOptions) -> bool:
+    """Return whether `retry_losses` demands a retry of ``base``."""
+    return options.retry_losses and not base.success and any(_list_commands(moments))
+
+
+def _list_commands(moments: Sequence[Moment]) -> list[Sequence[str]]:
+    return [moment.turn.info.get("admissible_commands") or () for moment in moments]
+
+
+def _json_tokens(agent: ZeroShot, options: RetryOptions) -> int:
+    return min(options.reflection_tokens, agent.model.max_context // 2)
+
+
+def _can_write_json(agent: ZeroShot, options: RetryOptions) -> bool:
+    # A model that gets no system message cannot follow the request for a report either.
+    return bool(agent.template.system) and _json_tokens(agent, options) >= MIN_GRAMMAR_TOKENS
+
+
 def _reflect(
     agent: ZeroShot,
     bases: Sequence[Trajectory],
@@ -231,17 +276,14 @@ def _reflect(
     """Return the model's own reflections, all sampled in one call."""
     model = agent.model
     temperature = options.reflection_temperature
-    tokens = min(options.reflection_tokens, model.max_context // 2)
     from_game = options.outcome == "game"
-    # A model that gets no system message cannot follow the request for a report either.
-    can_report = bool(agent.template.system) and tokens >= MIN_GRAMMAR_TOKENS
     reflections = sample_reflections(
         model,
         [(base, str(moments[base.key][0].turn.info.get("instruction", ""))) for base in bases],
         [derive_seed(seed, "reflection", base.key) for base in bases],
-        max_new_tokens=tokens,
+        max_new_tokens=_json_tokens(agent, options),
         temperature=temperature,
-        constrained=from_game and can_report and can_constrain(model),
+        constrained=from_game and _can_write_json(agent, options) and can_constrain(model),
     )
     return [
         _read(base, said.text, training_sample(prompt, said, temperature), from_game)
@@ -268,6 +310,12 @@ def _reflect_briefly(
         turn = replace(met[-1].turn, observation=request, info=info)
         return replay(agent, conversation, met, base.steps).prompt_ids(turn, tokens)
 
+    def grammar(base: Trajectory) -> Grammar | None:
+        if not (_must_retry(base, moments[base.key], options) and can_constrain(model)):
+            return None
+        rng = generator(seed, "reports", base.key)
+        return loss_report_grammar(base, _list_commands(moments[base.key]), rng)
+
     room = model.max_context - tokens
     requests = [
         GenerateRequest(
@@ -275,6 +323,7 @@ def _reflect_briefly(
             tokens,
             derive_seed(seed, "reflection", base.key),
             temperature,
+            grammar=grammar(base),
         )
         for base in bases
     ]

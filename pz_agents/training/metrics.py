@@ -165,6 +165,9 @@ _LINE = (
     "valid {train/llm_valid:.2f}",
 )
 _UNLESS_ZERO = {
+    "lost_attempts": "retries/loss {retries_per_loss:.2f}",
+    "retries": "improve {improve:.2f}",
+    "archive/cells": "best found {archive/best_score:g}",
     "env_success": "env success {env_success:.3f}",
     "stale_groups": "stale {stale_groups:.0f}",
     "failed_episodes": "failed episodes {failed_episodes:.0f}",
@@ -249,6 +252,22 @@ def last_evaluation(folder: Path) -> str:
             ]
             return f"evaluation at step {line['step']:.0f}: {', '.join([*parts, *games])}"
     return ""
+
+
+def describe_retries(folder: Path) -> str:
+    """Return one line about all retries of the run in ``folder``; empty if it has made none."""
+    lines = [line for line in read_metrics(folder / "metrics.jsonl") if "lost_attempts" in line]
+    retries, losses, retried = (
+        sum(line[name] for line in lines) for name in ("retries", "lost_attempts", "retried_losses")
+    )
+    if not retries:
+        return ""
+    improved = sum(line["improve"] * line["retries"] for line in lines)
+    per_loss = f", {retried / losses:.2f} per lost attempt" if losses else ""
+    return (
+        f"retries: {retries:,.0f}{per_loss}; {improved / retries:.0%} beat their first attempt "
+        "(improve ratio)"
+    )
 
 
 def _fill(templates: Iterable[str], metrics: Mapping[str, float]) -> list[str]:

@@ -1,0 +1,70 @@
+"""R3L's options `retry_losses` and `train_win_reports`, and the figures on retries."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from doors import SavedDoors, kinds, mind, options_of, play, report
+
+from pz_agents.algorithms import r3l
+from pz_agents.models import load_model
+from pz_agents.prompting import ZeroShot
+from pz_agents.training.metrics import describe_retries, step_line
+
+RETRYING = {"retry_losses": True, "fill_groups": True}
+
+
+class ListedDoors(SavedDoors):
+    def _start(self, seed, options):
+        return replace(super()._start(seed, options), admissible_commands=("left", "right"))
+
+    def _advance(self, command):
+        return replace(super()._advance(command), admissible_commands=("left", "right"))
+
+
+def figures_of(played):
+    return r3l.credit(list(played.values()), options_of()).stats
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model", ["mini", "tiny"])
+def test_report_on_a_loss_is_readable(model):
+    agent = ZeroShot(load_model(model), choose=True, temperature=3.0)
+    figures = figures_of(play(make_env=ListedDoors, agent=agent, turns=3, options=RETRYING))
+    assert figures["reflection_failures"] == 0
+    assert (figures["lost_attempts"], figures["retries_per_loss"]) == (4, 1)
+
+
+def test_unreadable_report_gets_a_retry_and_is_not_trained():
+    played = play(mind(reflection="?"), ListedDoors, options=RETRYING)
+    assert kinds(played) == {"base": 4, "reflection": 4, "retry": 4}
+    figures = figures_of(played)
+    assert (figures["retries_per_loss"], figures["reflection_failures"]) == (1, 4)
+    assert figures["meta_rows"] == 0
+
+
+def test_game_without_lists_is_played_as_before():
+    played = play(mind(reflection="?"), options=RETRYING)
+    assert kinds(played) == {"base": 4, "fill": 4, "reflection": 4}
+    assert figures_of(played)["retries_per_loss"] == 0
+
+
+def test_reports_on_wins_can_stay_untrained():
+    options = {"train_win_reports": False}
+    winner = mind(reflection=report(outcome="success"), wrong_at=9)
+    assert figures_of(play(winner, options=options))["meta_rows"] == 0
+    assert figures_of(play(options=options))["meta_rows"] == 8
+
+
+def test_step_line_shows_retries():
+    line = step_line({**figures_of(play()), "seconds": 1.0})
+    assert "retries/loss 1.00 improve 1.00" in line
+
+
+def test_summary_weighs_steps_by_their_retries(tmp_path):
+    lines = [
+        {"retries": 1, "improve": 1.0, "lost_attempts": 2, "retried_losses": 1},
+        {"retries": 3, "improve": 0.0, "lost_attempts": 3, "retried_losses": 3},
+    ]
+    (tmp_path / "metrics.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
+    assert describe_retries(tmp_path).startswith("retries: 4, 0.80 per lost attempt; 25% beat")
