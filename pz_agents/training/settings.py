@@ -520,6 +520,13 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """Processes that play episodes, at least one per engine; 0: the main process plays (on Ray, one
     actor)."""
 
+    backend: Literal["pz", "trl"] = "pz"
+    """What loads, shards and syncs the model: pz's own learner, or TRL with accelerate. With `trl`,
+    each of the `learner_ranks` also plays."""
+
+    trl: Mapping[str, Any] = {}
+    """Arguments of TRL's `GRPOConfig` for `backend=trl`, e.g. `trl.fsdp=false`."""
+
     @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
         for name in TRUNCATED_SAMPLING:
@@ -574,9 +581,11 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
         values = super().identity() | {"kl_target": target, "kl_horizon": horizon}
         values["datasets"] = [{"type": None, **source} for source in values["datasets"]]
         values["plateau_patience"] = 20
-        for name in ("trained_layers", "template", "envs", "agent_kwargs"):
+        for name in ("trained_layers", "template", "envs", "agent_kwargs", "trl"):
             if not values[name]:
                 del values[name]
+        if self.backend == "pz":
+            del values["backend"]
         if self.agent == "zeroshot":
             del values["agent"]
         values["options"] = options_for_id(self.algorithm, values["options"], self.max_turns)
@@ -652,6 +661,17 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
                 "them too (100 are usual)"
             )
         return self
+
+    @pydantic.model_validator(mode="after")
+    def _check_backend(self) -> TrainSettings:
+        if self.trl and self.backend != "trl":
+            raise ConfigError(f"`trl.{min(self.trl)}` is for TRL's backend; set backend=trl too")
+        return self
+
+    @property
+    def sharded(self) -> bool:
+        """Whether learner ranks hold what is trained; with `backend=trl` they are the fleet too."""
+        return super().sharded or (self.backend == "trl" and self.has_fleet)
 
     @property
     def updates_per_step(self) -> int:
