@@ -29,6 +29,12 @@ Status = Literal["ok", "failed", "rejected"]
 STOPPED = "stopped by the agent"
 """How messages and pages name the ending ``stopped``."""
 
+COPIES = ("reflection", "guided")
+"""Endings of the kinds of R3L's trajectories that were made for training, and never played."""
+
+REPLAY = "replay"
+"""The kind of an episode whose commands were those of a known route, and not the model's."""
+
 _UNSCORED = 1.0
 """Stands for the log-prob of a token that was sampled after another prompt and not scored again.
 

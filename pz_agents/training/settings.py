@@ -496,7 +496,11 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
 
     template: str | None = None
     """The prompt template: `native` (best for pretrained chat models), `chat`, `coached` (with an
-    example reply), `brief` or `compact`; None: a bundled model's own, and else `chat`."""
+    example reply), `brief`, `recent` or `compact`; None: a bundled model's own, else `chat`."""
+
+    return_to_states: bool = False
+    """In one fixed game, start most groups in states that were reached before, and replay the best
+    episode. A game without snapshots, or with chance, is trained as without it."""
 
     concurrency: int = pydantic.Field(default=256, ge=1)
     """Episodes alive at once."""
