@@ -8,8 +8,11 @@ What is thought is dropped first: from ``<think>`` to the next ``</think>``, eve
 ``</think>`` that no ``<think>`` opened (chat templates open it in the prompt), and everything
 after a ``<think>`` that is never closed. ``[THINK]`` and the analysis channel of gpt-oss are
 thoughts too. In what is left the last complete tag is the command, of nested tags the innermost.
-Tags are matched in any case and take no attributes. A tag around an ellipsis only echoes the format
-that the prompt asks for, and is passed over.
+Tags are matched in any case and take no attributes.
+
+A mention of the format is passed over: an empty tag or box, one around an ellipsis or "your
+answer", "between <answer> and </answer>", and "in <answer> tags". A tag after "for example" counts
+only if there is no other.
 """
 
 from __future__ import annotations
@@ -22,7 +25,25 @@ from pz_envs._thoughts import drop_thoughts
 
 _MARKUP = re.compile(r"[<\[◁\\]|```")
 _TAGS = {tag: re.compile(rf"<(/?){tag}\s{{0,8}}>", re.IGNORECASE) for tag in ("action", "answer")}
-_ELLIPSES = ("...", "\u2026")
+_PLACEHOLDER = re.compile(
+    r"|\.\.\.|\u2026|\\[lc]?dots"
+    r"|(?:your|the|final)(?: final| next)?[ _](?:answer|action|command|expression)(?:[ _]here)?"
+    r"|(?:answer|action|command|expression)(?: goes)?[ _]here"
+    r"|[\[{<](?:your )?(?:final )?(?:answer|action|command|expression)[\]}>]",
+    re.IGNORECASE,
+)
+_WRAPPED = re.compile(r"\\(?:boxed|text)\{(.*)\}")
+_JOINER = re.compile(
+    r"[`'\"*]*(?:[ ,][a-z ,]*)?(?:\b(?:and|with|by) (?:the |a )?| ?[和与&] ?| / |, )[`'\"*]*"
+)
+"""What stands between the two tags in a sentence about them."""
+_LONGEST_MENTION = 60
+_NAMED_TAG = re.compile(r"[`'\"*]* tags?\b|[`'\".,;:)]+(?:\s|$)")
+"""What follows an opening tag that is only spoken of."""
+_NAMED_THOUGHT = re.compile(r"<think>(?=`| tags?\b)")
+_EXAMPLE = re.compile(r"(?i)(?:for example|for instance|e\.g\.|such as|like this)[,:]? [`'\"]?$")
+_SENTENCE_END = re.compile(r"(?<=[.!?]) ")
+_CLOSERS = ("\\]", "$$")
 _DOTS_AS_ANSWER = "<answer>...</answer>"  # as a whole reply it may be meant, as in Morse code
 _ECHO = "it repeats the format in place of a command"
 _BRACES = re.compile(r"\\\\|\\boxed\s{0,8}\{|\\[{}]|[{}]")
@@ -42,10 +63,10 @@ class Reply(NamedTuple):
 def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "auto") -> Reply:
     r"""Read the command out of ``text``.
 
-    A repeated or nested tag is a problem, and its command is still used. An empty tag, one that is
-    opened and never closed when no complete one came before, and a reply of thought alone have no
-    command. For ``"answer"``, ``\boxed{...}`` stands for the tag when the tag is absent, and is
-    taken off inside it; its braces must balance.
+    A repeated or nested tag is a problem, and its command is still used. A mention of the format
+    alone, a tag that is never closed and has no complete one beside it, and a reply of thought
+    alone have no command. For ``"answer"``, ``\boxed{...}`` stands for the tag when the tag is
+    absent, and is taken off inside it; its braces must balance.
 
     Args:
         text: the whole reply.
@@ -57,25 +78,22 @@ def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "au
         command = text.strip()  # a bare command on one line, without the searches below
         return Reply(command) if command else Reply(None, "it is empty")
     visible, open_thought = drop_thoughts(text)
-    contents, problem = _tagged(visible, tag)
-    if contents is None and problem in (None, _ECHO) and tag == "answer":
-        contents, box_problem = _boxed(visible)
-        problem = problem or box_problem
-    elif contents is not None and tag == "answer":
-        contents = _boxed(contents)[0] or contents
-    if contents is not None:
-        command = contents.strip()
-        return Reply(command, problem) if command else Reply(None, f"the <{tag}> tag is empty")
-    if problem is not None:
-        return Reply(None, problem)
+    if open_thought:
+        visible, open_thought = drop_thoughts(_NAMED_THOUGHT.sub("think", text))
+    marked = _find_marked(visible, tag)
+    if marked.contents is not None:
+        return Reply(marked.contents.strip(), marked.problem)
+    if marked.is_cut or (marked.problem is not None and reply_format == "tags"):
+        return Reply(None, marked.problem)
     unclosed = "<think> is never closed" if open_thought else None
     if unclosed and not visible.strip():
         return Reply(None, unclosed)
     if reply_format == "tags":
         return Reply(None, f"it has no <{tag}>...</{tag}> tag")
-    lines = (line.strip() for line in reversed(visible.splitlines()))
-    command = next((line for line in lines if line and not line.startswith("```")), "")
-    return Reply(command, unclosed) if command else Reply(None, "it is empty")
+    command = _find_last_line(_drop_mentions(visible, marked.mentions, keeps_start=tag == "answer"))
+    if not command:
+        return Reply(None, marked.problem or "it is empty")
+    return Reply(command, marked.problem or unclosed)
 
 
 def match_listed(text: str, tag: str, reply_format: str, listed: Container[str]) -> Reply | None:
@@ -89,47 +107,141 @@ def match_listed(text: str, tag: str, reply_format: str, listed: Container[str])
     return Reply(inner) if text == f"<{tag}>{inner}</{tag}>" and inner in listed else None
 
 
-def _tagged(text: str, tag: str) -> tuple[str | None, str | None]:
-    """Return the contents of the last complete tag, and what is wrong with the tags."""
+class _Marked(NamedTuple):
+    """What the tags or boxes of a reply hold.
+
+    Attributes:
+        contents: of the one that counts, never blank; None if none does.
+        problem: what is wrong with them.
+        mentions: the start and end of each mention of the format.
+        is_cut: an answer was begun and never closed.
+        is_example: the contents are only those of an example.
+    """
+
+    contents: str | None
+    problem: str | None
+    mentions: list[tuple[int, int]]
+    is_cut: bool = False
+    is_example: bool = False
+
+
+def _find_marked(text: str, tag: str) -> _Marked:
+    """Return what the tags hold; for ``"answer"``, what the boxes hold if the tags do not."""
+    tagged = _tagged(text, tag)
+    if tag != "answer":
+        return tagged
+    if tagged.contents is not None and not tagged.is_example:
+        return tagged._replace(contents=_boxed(tagged.contents).contents or tagged.contents)
+    boxed = _boxed(text)
+    return _Marked(
+        contents=boxed.contents or tagged.contents,
+        problem=tagged.problem or boxed.problem,
+        mentions=sorted([*tagged.mentions, *boxed.mentions]),
+        is_cut=tagged.is_cut or boxed.is_cut,
+    )
+
+
+def _tagged(text: str, tag: str) -> _Marked:
+    """Return the contents of the last complete tag that is no mention."""
     pattern = _TAGS.get(tag) or re.compile(rf"<(/?){re.escape(tag)}\s{{0,8}}>", re.IGNORECASE)
-    contents: str | None = None
-    opened: int | None = None
-    complete = 0
-    nested = echoed = False
+    whole = text.strip()
+    answers: list[str] = []
+    examples: list[str] = []
+    mentions: list[tuple[int, int]] = []
+    opened: re.Match[str] | None = None
+    nested = False
+    echo: str | None = None
     for match in pattern.finditer(text):
         if not match[1]:
             nested = nested or opened is not None
-            opened = match.end()
+            if opened is not None:
+                mentions.append(opened.span())
+            opened = match
         elif opened is not None:
-            inner, opened = text[opened : match.start()], None
-            if inner.strip() in _ELLIPSES and text.strip() != _DOTS_AS_ANSWER:
-                echoed = True
+            start, inner, opened = opened.start(), text[opened.end() : match.start()], None
+            is_whole = match.end() - start == len(whole)
+            if (_is_placeholder(inner) and whole != _DOTS_AS_ANSWER) or (
+                len(inner) <= _LONGEST_MENTION and _JOINER.fullmatch(inner) and not is_whole
+            ):
+                mentions.append((start, match.end()))
+                echo = _ECHO if inner.strip() else f"the <{tag}> tag is empty"
+            elif _EXAMPLE.search(text, max(0, start - 20), start) or inner == f"my {tag}":
+                examples.append(inner)
             else:
-                contents = inner
-                complete += 1
+                answers.append(inner)
+    complete = len(answers) + len(examples)
+    problem, is_cut = echo, False
     if opened is not None:
-        return contents, f"<{tag}> is never closed"
-    if nested:
-        return contents, f"<{tag}> tags are nested; the innermost was used"
-    if complete > 1:
-        return contents, f"it has {complete} <{tag}> tags; the last was used"
-    return contents, _ECHO if echoed else None
+        mentions.append(opened.span())
+        problem = f"<{tag}> is never closed"
+        is_cut = not _NAMED_TAG.match(text, opened.end())
+    elif nested:
+        problem = f"<{tag}> tags are nested; the innermost was used" if complete else echo
+    elif complete > 1:
+        problem = f"it has {complete} <{tag}> tags; the last was used"
+    contents = (answers or examples)[-1] if complete else None
+    return _Marked(contents, problem, mentions, is_cut, is_example=not answers)
 
 
-def _boxed(text: str) -> tuple[str | None, str | None]:
-    r"""Return the contents of the last ``\boxed{}`` (innermost if nested), and what is wrong."""
-    opened: list[tuple[bool, int]] = []
+def _boxed(text: str) -> _Marked:
+    r"""Return the contents of the last ``\boxed{}`` that is no mention; the innermost if nested."""
+    opened: list[re.Match[str]] = []
+    mentions: list[tuple[int, int]] = []
     best: tuple[int, int] | None = None
     for match in _BRACES.finditer(text):
         token = match[0]
         if token.endswith("{") and token != "\\{":
-            opened.append((token != "{", match.end()))
-        elif token == "}" and opened:
-            is_box, start = opened.pop()
-            if is_box and (best is None or start > best[0]):
-                best = (start, match.start())
-    if best is not None:
-        return text[best[0] : best[1]], None
-    if any(is_box for is_box, _ in opened):
-        return None, "\\boxed{ is never closed"
-    return None, None
+            opened.append(match)
+        elif token == "}" and opened and (box := opened.pop())[0] != "{":
+            start, end = box.end(), match.start()
+            inner = text[start : min(end, start + _LONGEST_MENTION + 1)]
+            if len(inner) == end - start and (_is_placeholder(inner) or inner == "answer"):
+                mentions.append((box.start(), match.end()))
+            elif best is None or start > best[0]:
+                best = (start, end)
+    if best is not None and text[best[0] : best[1]].strip():
+        return _Marked(text[best[0] : best[1]], None, mentions)
+    if any(brace[0] != "{" for brace in opened):
+        return _Marked(None, "\\boxed{ is never closed", mentions, is_cut=True)
+    return _Marked(None, "\\boxed{} is empty" if mentions or best else None, mentions, bool(best))
+
+
+def _is_placeholder(contents: str) -> bool:
+    """Return whether a tag or a box holds nothing, or only stands for what it is to hold."""
+    contents = contents.strip()
+    if len(contents) > _LONGEST_MENTION:
+        return False
+    if wrapped := _WRAPPED.fullmatch(contents):
+        return _is_placeholder(wrapped[1])
+    return _PLACEHOLDER.fullmatch(contents) is not None
+
+
+def _drop_mentions(text: str, mentions: list[tuple[int, int]], *, keeps_start: bool) -> str:
+    """Return ``text`` without the sentences that mention the format.
+
+    Without ``keeps_start``, only the text behind the last of them is returned: in a game, what
+    comes before an echo of the prompt is seldom a command.
+    """
+    if not mentions:
+        return text
+    parts: list[str] = []
+    position = 0
+    for start, end in mentions:
+        parts.append(text[position:start])
+        position = max(position, end)
+    kept: list[str] = []
+    for line in "\0".join([*parts, text[position:]]).splitlines():
+        sentences = []
+        for sentence in _SENTENCE_END.split(line):
+            if "\0" not in sentence:
+                sentences.append(sentence)
+            elif not keeps_start:
+                kept, sentences = [], []
+        kept.append(" ".join(sentences))
+    return "\n".join(kept)
+
+
+def _find_last_line(text: str) -> str:
+    """Return the last line that is neither blank nor the end of a block of code or mathematics."""
+    lines = (line.strip() for line in reversed(text.splitlines()))
+    return next((x for x in lines if x and not x.startswith("```") and x not in _CLOSERS), "")

@@ -21,7 +21,8 @@ from pz_envs._records.splits import check_split, describe_too_small, warn_once
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError
 from pz_envs.families import EnvRow
-from pz_envs.mathqa._answers import final_answer, is_right_answer, tag_whole_reply
+from pz_envs.mathqa._answers import final_answer, grade_answer, tag_whole_reply
+from pz_envs.mathqa.grading import UNCLEAR
 from pz_envs.textenv import Info, Outcome, ReplyFormat, TextEnv, task_index
 
 INSTRUCTION = "Answer the question."
@@ -73,7 +74,10 @@ class _QuestionEnv(TextEnv):
         return Outcome(question.text, 0.0)
 
     def _advance(self, command: str) -> Outcome:
-        right = any(is_right_answer(gold, command, self._question) for gold in self._answers)
+        verdicts = [grade_answer(gold, command, self._question) for gold in self._answers]
+        if {verdict.how for verdict in verdicts} == {"unclear"}:
+            return Outcome(UNCLEAR, 0.0, terminated=True, valid=False)
+        right = any(verdict.right for verdict in verdicts)
         return Outcome("", float(right), float(right), terminated=True, success=right)
 
     def _unreadable(self, last: Outcome, complaint: str) -> Outcome:

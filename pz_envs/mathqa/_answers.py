@@ -20,6 +20,7 @@ from pz_envs._caching import locked_cache
 from pz_envs._thoughts import drop_thoughts
 from pz_envs.errors import install_command
 from pz_envs.mathqa._kinds import is_formula, is_monomial, split_values, split_words
+from pz_envs.mathqa._sentences import is_sentence, read_stated, read_value
 from pz_envs.mathqa._solutions import without_names
 from pz_envs.mathqa._words import TEXT_COMMAND, same_words
 from pz_envs.mathqa.grading import MAX_ANSWER, Grader, Verdict, is_number
@@ -57,10 +58,15 @@ def is_right_answer(gold: object, answer: str, question: str = "") -> bool:
     Raises:
         InfraError: a formula needs math-verify, and no child process can be started.
     """
+    return grade_answer(gold, answer, question).right
+
+
+def grade_answer(gold: object, answer: str, question: str = "") -> Verdict:
+    """Return the verdict behind ``is_right_answer``, which has the same arguments."""
     final = final_answer(gold)
     if final and isinstance(gold, str) and gold.strip() == answer.strip():
-        return True
-    return bool(final) and grade_own(_shared_grader(), final, answer, question).right
+        return _RIGHT
+    return grade_own(_shared_grader(), final, answer, question) if final else _WRONG
 
 
 def final_answer(gold: object) -> str:
@@ -114,6 +120,8 @@ def grade_own(grader: Grader, gold: str, answer: str, question: str = "") -> Ver
         return _RIGHT
     if max(len(gold), len(answer)) > MAX_ANSWER or ("\n" in gold and "\\" not in gold):
         return _WRONG
+    if not is_number(gold) and (stated := read_stated(answer)) and _same_text(gold, stated):
+        return _RIGHT
     wanted, given = plain(gold), plain(answer.rpartition("####")[2])
     if _PADDED.fullmatch(wanted) or _PADDED.fullmatch(given):
         return Verdict(wanted == given, "text")  # `007` is a code, and `0011` is not `11`
@@ -123,7 +131,11 @@ def grade_own(grader: Grader, gold: str, answer: str, question: str = "") -> Ver
     if _with_decimal_point(wanted) == given:
         return _RIGHT
     if len(split_values(wanted).items) > 1:
-        return _grade_list(grader, wanted, given, question)
+        value = read_value(given, is_number=False) if is_sentence(given) else None
+        verdict = _grade_list(grader, wanted, given, question)
+        if value and not verdict.right:
+            return _grade_list(grader, wanted, value, question)
+        return verdict
     if is_formula(wanted) or re.fullmatch(r"\$[^$]+\$", gold):
         return grader.grade(gold, answer)
     is_code = re.fullmatch(r"[\w ]+", given) and not re.fullmatch(r"[0-9]* ?\D(?: \D+)?", given)

@@ -25,7 +25,7 @@ plus minus times over or and to mod not percent base factorial is equals than
 _NO_UNIT = frozenset(_NO_UNIT_TEXT.split())
 # Words of other scripts: counters such as 个, without the numerals and words that change a value.
 _OTHER_SCRIPT = re.compile(r" ?(?:(?![\u0000-\u03ff\d])\w ?){1,12}")
-_OTHER_NO_UNIT = re.compile(
+OTHER_NO_UNIT = re.compile(
     "[〇零一二两兩三四五六七八九十百千万萬亿億兆半或不非多余几负成折]|以[上下内外]|左右|[平立]方$|"
     "[십백천만억]|이[상하]|тыс|мл[нр]|милли[оа]|\\b(?:или|не|и)\\b"
 )
@@ -63,7 +63,7 @@ def read_unit(text: str, *, gold: bool = False) -> frozenset[str] | None:
     if len(text) > MAX_UNIT:
         return None
     if _OTHER_SCRIPT.fullmatch(text):
-        return None if _OTHER_NO_UNIT.search(text.lower()) else frozenset(text.lower().split())
+        return None if OTHER_NO_UNIT.search(text.lower()) else frozenset(text.lower().split())
     bare = re.sub(r"\} ?\{", "/", _UNIT_LAYOUT.sub(" ", text.replace("\\mu ", "µ")))
     bare = re.sub(r"(?<=[a-z]{3})!$", "", bare.replace("{", " ").replace("}", " "))
     words = re.findall(r"(?<!\\)\b[^\W\d_]+", bare)

@@ -1,8 +1,9 @@
 r"""The mathematics environment: one problem an episode, one or several tries.
 
 The reply's ``<answer>`` tag or ``\boxed{}`` holds the answer (see ``replies``; a line "Answer: 5"
-will do too), which ``grading`` compares with the gold answer. Success means graded right; nothing
-else scores. A reply that cannot be read, and an answer longer than ``MAX_ANSWER``, use up a try.
+or a last sentence with one value will do too), which ``grading`` compares with the gold answer.
+Success means graded right; nothing else scores. A reply that cannot be read, and an answer longer
+than ``MAX_ANSWER``, use up a try.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pz_envs._records.splits import check_split, describe_too_small, warn_once
 from pz_envs.errors import ConfigError, install_command
 from pz_envs.mathqa._answers import grade_own, tag_whole_reply
 from pz_envs.mathqa.generator import LEVELS, generate
-from pz_envs.mathqa.grading import MAX_ANSWER, Grader, Verdict
+from pz_envs.mathqa.grading import MAX_ANSWER, UNCLEAR, Grader, Verdict
 from pz_envs.mathqa.sets import SETS, Problem, file_split, load_set, select_problems
 from pz_envs.seeding import generator
 from pz_envs.textenv import Info, Outcome, ReplyFormat, TextEnv, task_index
@@ -155,9 +156,11 @@ class MathEnv(TextEnv):
         if len(command) > max(MAX_ANSWER, 2 * len(self._problem.answer)):
             complaint = f"The answer is {len(command)} characters long; {MAX_ANSWER} are allowed."
             return self._wrong(complaint, valid=False)
+        verdict = self._grade(command)
+        if verdict.how == "unclear":
+            return self._wrong(UNCLEAR, valid=False, graded=verdict.how)
         reward = 0.0 if self._format_paid else self._format_reward
         self._format_paid = True
-        verdict = self._grade(command)
         if not verdict.right:
             return self._wrong("That is not the answer.", reward=reward, graded=verdict.how)
         self._used += 1

@@ -11,6 +11,8 @@ r"""Is an answer equal to the gold answer? Three steps, each only when the one b
 Units behind a number may be left out or added: words, ``\text{}``, and of single letters those
 that are units (``12 m``, not ``12 x``). In a gold answer a single letter is a variable.
 
+An answer that is a sentence is graded by the one value that it states (see ``_sentences``).
+
 The time is linear in the answer's length: past ``MAX_ANSWER`` only the texts are compared.
 """
 
@@ -22,11 +24,14 @@ from typing import Literal
 
 from pz_envs.mathqa._judge import SharedJudge
 from pz_envs.mathqa._numbers import read_number, same_number
+from pz_envs.mathqa._sentences import is_sentence, read_stated, read_value
 from pz_envs.mathqa._solutions import split_list, without_names
 from pz_envs.mathqa._units import VARIABLE, without_unit
 from pz_envs.mathqa._words import TEXT_COMMAND, is_number_row, is_text, same_words
 from pz_envs.notation import latex, plain
 
+UNCLEAR = "Your reply could not be read: it does not end with one answer."
+"""What a game says to an answer whose verdict is ``"unclear"``."""
 MAX_ANSWER = 500
 """Characters that an answer may have; a longer one is not read as mathematics."""
 
@@ -55,10 +60,11 @@ class Verdict:
     ``how``: ``"text"``, ``"number"``, ``"symbolic"``, ``"failed"`` (a number is too large, or
     math-verify ran out of time or memory) or ``"none"``: it was not read, because the grader is
     exact, braces do not match or nest too deep, or it is of another kind than the gold answer.
+    ``"unclear"``: it is a sentence that states no value, or several.
     """
 
     right: bool
-    how: Literal["text", "number", "symbolic", "none", "failed"]
+    how: Literal["text", "number", "symbolic", "none", "failed", "unclear"]
 
 
 class Grader:
@@ -82,6 +88,24 @@ class Grader:
             return Verdict(True, "text")
         if len(answer) > MAX_ANSWER or len(gold) > _MAX_GOLD:
             return Verdict(False, "text")
+        verdict = self._grade_whole(gold, answer)
+        if verdict.right or not is_sentence(answer):
+            return verdict
+        wants_number = is_number(gold)
+        if wants_number or (_MAY_BE_NUMBER.search(gold) and not is_sentence(gold)):
+            value = read_value(answer, is_number=wants_number)
+            verdict = Verdict(False, "none") if value is None else self._grade_whole(gold, value)
+            return Verdict(False, "unclear") if verdict.how == "none" else verdict
+        stated = read_stated(answer)
+        return verdict if stated is None else self._grade_whole(gold, stated)
+
+    def close(self) -> None:
+        """Give up the share in the child process; a later ``grade`` takes a new one."""
+        if self._judge is not None:
+            self._judge.close()
+
+    def _grade_whole(self, gold: str, answer: str) -> Verdict:
+        """Compare all of ``answer``, of which only names and layout are taken off."""
         gold_name, wanted = without_names(_strip_layout(gold))
         name, given = without_names(_strip_layout(answer))
         if len(gold_name) == len(name) == 1 and gold_name.lower() != name.lower():
@@ -100,11 +124,6 @@ class Grader:
                 if not verdict.right:
                     break
         return verdict
-
-    def close(self) -> None:
-        """Give up the share in the child process; a later ``grade`` takes a new one."""
-        if self._judge is not None:
-            self._judge.close()
 
     def _compare(self, wanted: str, given: str) -> Verdict:
         """Compare two texts without layout by all three steps."""

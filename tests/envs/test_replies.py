@@ -168,3 +168,54 @@ def test_echo_of_the_format_is_no_command(text, tag, command):
 
 def test_dots_alone_are_an_answer():
     assert parse_reply("<answer>...</answer>", "answer").command == "..."
+
+
+MENTIONS = [
+    "It goes between <answer> and </answer> or into \\boxed{}.",
+    "It goes between `<answer>` and `</answer>`.",
+    'It goes between "<answer>" and "</answer>" tags.',
+    "I open with <answer>, and close with </answer>.",
+    "放在<answer>和</answer>之间.",
+    "It goes inside <answer></answer> tags.",
+    "It goes inside <answer> </answer>.",
+    "It goes inside <answer> tags.",
+    "I use `<answer>`.",
+    "The format is <answer>your answer here</answer>.",
+    "The format is <answer>[answer]</answer>.",
+    "The format is <answer>\\boxed{}</answer>.",
+    "It goes into \\boxed{}.",
+    "It goes into $\\boxed{...}$.",
+    "It goes into \\boxed{\\text{your answer}}.",
+    "I need no <think> tags.",
+]
+
+
+@pytest.mark.parametrize("mention", MENTIONS)
+def test_mention_never_replaces_an_answer(mention):
+    for answer in ("<answer>42</answer>", "So \\boxed{42}."):
+        for text in (f"{mention} {answer}", f"{answer}\n{mention}", f"{mention}{answer}{mention}"):
+            assert parse_reply(text, "answer", "tags").command == "42", text
+    assert parse_reply(f"{mention}\n42", "answer").command == "42"
+    assert parse_reply(mention, "answer", "tags").command is None
+
+
+@pytest.mark.parametrize(
+    ("text", "tag", "command"),
+    [
+        ("It is 42. It goes between <answer> and </answer>.", "answer", "It is 42."),
+        ("<answer>\\boxed{42}", "answer", "42"),
+        ("\\boxed{42}, in the form <answer>my answer</answer>", "answer", "42"),
+        ("It is 41.\n<answer>\n4", "answer", None),
+        ("It is\n\\[\n42\n\\]", "answer", "42"),
+        ("The word is <answer>and</answer>.", "answer", "and"),
+        ("<answer> and </answer>", "answer", "and"),
+        ("So: <answer> salt and pepper </answer>", "answer", "salt and pepper"),
+        ("<action>north</action> inside <action></action> tags", "action", "north"),
+        ("<action>north</action>, for example <action>open mailbox</action>.", "action", "north"),
+        ("I try, for example <action>open mailbox</action>.", "action", "open mailbox"),
+        ("It goes between <action> and </action>.\nnorth", "action", "north"),
+        ("You are in a hall.\nReply with <action>...</action>.", "action", None),
+    ],
+)
+def test_mention_is_told_from_a_command(text, tag, command):
+    assert parse_reply(text, tag).command == command
