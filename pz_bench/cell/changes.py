@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Protocol
 
 from pz_agents._legacy.failures import warned_of_temperature, was_taken_for_context
 from pz_agents.algorithms import base_name, imitates
+from pz_agents.data import QUESTIONS_ENV
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, is_hub_id
 from pz_agents.models._specs import find_folder
@@ -314,6 +315,30 @@ def _compared_constant_keys(cell: _Stored) -> bool:
     return groups_states or proposes or _writes_unlisted_commands(cell)
 
 
+def _writes_prose(cell: _Stored) -> bool:
+    """Return whether a model that is not pz's own replied freely, or a user's agent played."""
+    if cell.spec.model is None:
+        return ":" in cell.spec.algorithm
+    is_ours = re.match(r"(?:tiny|mini(?:-\w+)?)(?:\?|$)|recipe:", strip_backend(cell.spec.model))
+    return not (is_ours or cell.play.get("choose"))
+
+
+def _may_have_mentioned_format(cell: _Stored) -> bool:
+    """Return whether a model that writes prose had invalid replies, or format errors."""
+    if cell.spec.model is None or not _writes_prose(cell):
+        return False
+    return any(episode.invalid or episode.format_errors for episode in cell.episodes)
+
+
+def _may_have_lost_answers(cell: _Stored) -> bool:
+    """Return whether a writer of prose had wrong answers in math, or in a file of questions."""
+    with suppress(ConfigError):  # the game is of a package that is not installed here
+        env = cell.spec.env
+        if env == QUESTIONS_ENV or (env.startswith("pz/") and find(env).family == "math"):
+            return _writes_prose(cell) and not all(episode.success for episode in cell.episodes)
+    return False
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -424,5 +449,11 @@ CHANGES = (
     Change("state-keys", "0.11.0", MARK,
            "all states of a TextWorld game, or of Zork I release 119, had the same key",
            stored=_compared_constant_keys),
+    Change("format-mentions", "0.11.0", MARK,
+           "a reply's mention of the format, if any had one, was read in place of its command",
+           stored=_may_have_mentioned_format),
+    Change("sentence-answers", "0.11.0", MARK,
+           "a right answer in a sentence, or beside a mention of the format, was graded as wrong",
+           stored=_may_have_lost_answers),
 )
 # fmt: on

@@ -270,3 +270,19 @@ def test_constant_state_keys_mark_a_cell(algorithm, env, story, is_marked, make_
     cell = make_cell(algorithm, env, [1], model="tiny")
     cell = replace(cell, identity={"data": {"story": story}}, release="0.10.0")
     assert [change.name for change in list_changes(cell, Effect.MARK)] == ["state-keys"] * is_marked
+
+
+@pytest.mark.parametrize(
+    ("env", "model", "invalid", "names"),
+    [
+        ("pz/Math-v0", API, 0, ["sentence-answers"]),
+        ("pz/Math-v0", "mini-math", 1, []),
+        ("pz/Countdown-v0", API, 1, ["format-mentions"]),
+        ("pz/Countdown-v0", API, 0, []),
+    ],
+)
+def test_misread_prose_marks_a_cell(env, model, invalid, names, make_cell):
+    cell = make_cell("zeroshot", env, [0], model=model)
+    episodes = [replace(episode, invalid=invalid) for episode in cell.episodes]
+    cell = replace(cell, episodes=episodes, release="0.10.0")
+    assert [change.name for change in list_changes(cell, Effect.MARK)] == names
