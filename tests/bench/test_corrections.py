@@ -243,8 +243,8 @@ def test_a_cell_that_read_rooms_from_a_story_is_marked(file, names, make_cell):
     ("source", "template", "invalid", "names"),
     [
         ("'/think' in text", "chat", 0, ["think-switch"]),
-        ("'</think>' in text", "chat", 1, ["echoed-format"]),
-        ("'/think' in text", "brief", 1, []),
+        ("'</think>' in text", "chat", 1, ["echoed-format", "format-mentions"]),
+        ("'/think' in text", "brief", 1, ["format-mentions"]),
     ],
 )
 def test_misread_tags_mark_a_cell(source, template, invalid, names, make_cell, tmp_path):
@@ -252,7 +252,7 @@ def test_misread_tags_mark_a_cell(source, template, invalid, names, make_cell, t
     (tmp_path / "config.json").write_text("{}")
     (tmp_path / "chat_template.jinja").write_text(source)
     spec = cell.spec.model_copy(update={"model": str(tmp_path)})
-    episodes = [SimpleNamespace(invalid=invalid)]
+    episodes = [SimpleNamespace(invalid=invalid, format_errors=0)]
     cell = replace(cell, spec=spec, episodes=episodes, play={"template": template}, release="0.7.0")
     assert [change.name for change in list_changes(cell, Effect.MARK)] == names
 
@@ -283,6 +283,6 @@ def test_constant_state_keys_mark_a_cell(algorithm, env, story, is_marked, make_
 )
 def test_misread_prose_marks_a_cell(env, model, invalid, names, make_cell):
     cell = make_cell("zeroshot", env, [0], model=model)
-    episodes = [replace(episode, invalid=invalid) for episode in cell.episodes]
+    episodes = [replace(episode, invalid=invalid, format_errors=0) for episode in cell.episodes]
     cell = replace(cell, episodes=episodes, release="0.10.0")
     assert [change.name for change in list_changes(cell, Effect.MARK)] == names
