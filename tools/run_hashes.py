@@ -1,8 +1,11 @@
-"""Prints hashes of the commands and weights of short runs of UniZero and PriorZero.
+"""Prints hashes of short runs of UniZero, PriorZero and the planner.
 
 A change that is to keep results must print the same lines as the commit before it, on one machine:
 
     python tools/run_hashes.py [NAME ...]
+
+A line has the hashes of the episodes, the scores and the weights, and then of all metrics and of the
+whole last checkpoint. Timings, format numbers and the records of settings are left out.
 
 It needs Zork I and ALFWorld (`pz-envs data get jericho alfworld`).
 """
@@ -10,17 +13,22 @@ It needs Zork I and ALFWorld (`pz-envs data get jericho alfworld`).
 from __future__ import annotations
 
 import hashlib
+import importlib
 import json
 import sys
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import torch
+from safetensors.torch import load_file
 
 import pz_agents
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import train
 from pz_agents.unizero.replay_files import read_episodes
+from pz_envs._formats import FORMAT_KEY
 
 SHORT = {"steps": 2, "max_turns": 12, "eval_episodes": 1, "eval_every": 2, "verdict_episodes": 0}
 ZORK = {
@@ -31,6 +39,9 @@ ZORK = {
 }
 TASKS = {"env": "pz/NumberLine-v0", "episodes_per_step": 4, "max_updates": 4}
 LEARNED = {"model": "mini", "kind": "learned"}
+OVERLAP = {"overlap": True, "phase": "parallel", "wm_llm_ratio": 0.5}
+PLANNER = {"env": "lamps:DarkLamps", "max_turns": 4, "width": 8, "layers": 1, "updates": 2}
+WARM = {"steps": 4, "episodes_per_step": 10, "warm_start": {"steps": 2, "random_play": True}}
 RUNS: dict[str, dict[str, Any]] = {
     "unizero": {**ZORK, "algorithm": "unizero", "preset": "cpu"},
     "cpu": {**ZORK, "preset": "cpu"},
@@ -67,7 +78,24 @@ RUNS: dict[str, dict[str, Any]] = {
     },
     "learned": {**TASKS, "preset": "cpu", "turns_per_step": 0, "language": LEARNED},
     "guided-planner": {"algorithm": "priorzero-planner", "env": "pz/NumberLine-v0", "updates": 4},
+    "overlap": {**TASKS, "preset": "cpu", "turns_per_step": 0, "steps": 3, **OVERLAP},
+    "warm-latent": {**TASKS, **WARM, "preset": "cpu", "turns_per_step": 0, "language": "none"},
+    "warm-text": {**PLANNER, **WARM, "algorithm": "priorzero-planner", "language": "none"},
+    "planner": {**PLANNER, "algorithm": "planner"},
+    "fine-tuned": {
+        **PLANNER,
+        "algorithm": "priorzero-planner",
+        "language": LEARNED,
+        "language_learner": {"updates": 1},
+    },
 }
+TEACHING_RUNS: dict[str, dict[str, Any]] = {
+    "taught": {"steps": 8, "eval_episodes": 2, "eval_every": 1},
+    "tutored": {},
+}
+"""The functions of `tests/support/lamps.py` that make these runs' settings, with arguments."""
+
+UNHASHED_FILES = ("manifest.json", "inputs.json", "config.json", "generation_config.json")
 
 
 def digest(data: bytes) -> str:
@@ -84,12 +112,44 @@ def read_replay(folder: Path) -> list[Any]:
     return [(episode["actions"], episode["visits"]) for episode in read_episodes(folder)]
 
 
-def hash_run(settings: dict[str, Any], folder: Path) -> list[str]:
-    """Train, and return the hashes of the episodes, the evaluation and both models' weights."""
-    pz_agents.train(**{"algorithm": "priorzero", **SHORT, **settings}, out=folder)
+def make_comparable(value: Any) -> Any:
+    """Return stored values with hashes for tensors, and without format numbers."""
+    if isinstance(value, torch.Tensor):
+        return digest(value.detach().flatten().contiguous().view(torch.uint8).numpy().tobytes())
+    if isinstance(value, Mapping):
+        return [(key, make_comparable(item)) for key, item in value.items() if key != FORMAT_KEY]
+    if isinstance(value, list | tuple):
+        return [make_comparable(item) for item in value]
+    return value
+
+
+def hash_file(path: Path) -> str:
+    """Return the hash of what a checkpoint's file holds."""
+    if path.suffix == ".json":
+        content = json.loads(path.read_bytes())
+    elif path.suffix == ".pt":
+        content = torch.load(path, weights_only=True)
+    elif path.suffix == ".safetensors":
+        content = dict(sorted(load_file(path).items()))
+    else:
+        content = path.read_bytes()
+    return digest(repr(make_comparable(content)).encode())
+
+
+def hash_checkpoint(folder: Path) -> str:
+    """Return one hash of the names and contents of the files in a run's last checkpoint."""
+    last = max(folder.glob("checkpoints/step_*"))
+    paths = [path for path in last.rglob("*") if path.is_file() and path.name not in UNHASHED_FILES]
+    hashes = sorted((path.relative_to(last).as_posix(), hash_file(path)) for path in paths)
+    return digest(repr(hashes).encode())
+
+
+def hash_run(folder: Path) -> list[str]:
+    """Return the columns of a run's line."""
     lines = read_metrics(folder / "metrics.jsonl")
     scores = [line[key] for line in lines for key in sorted(line) if "reward_mean" in key]
     trust = [item for line in lines for item in line.items() if item[0] == "trust/head"]
+    untimed = [{key: line[key] for key in sorted(line) if "second" not in key} for line in lines]
     weights = torch.load(folder / "policy/model.pt", weights_only=True)
     language = sorted(folder.glob("policy/language/*.safetensors"))
     return [
@@ -98,10 +158,24 @@ def hash_run(settings: dict[str, Any], folder: Path) -> list[str]:
         digest(b"".join(tensor.numpy().tobytes() for tensor in weights.values())),
         *(digest(file.read_bytes()) for file in language),
         *(f"{key}={value:.3f}" for key, value in trust[-1:]),
+        f"metrics={digest(repr(make_comparable(untimed)).encode())}",
+        f"checkpoint={hash_checkpoint(folder)}",
     ]
 
 
+def train_run(name: str, folder: Path) -> None:
+    """Train the run ``name`` in ``folder``."""
+    if name in TEACHING_RUNS:
+        build_settings = getattr(importlib.import_module("lamps"), name)
+        train(build_settings(**TEACHING_RUNS[name]), folder)
+    else:
+        pz_agents.train(**{"algorithm": "priorzero", **SHORT, **RUNS[name]}, out=folder)
+
+
 if __name__ == "__main__":
-    for name in sys.argv[1:] or RUNS:
+    sys.path.append(str(Path(__file__).parents[1] / "tests/support"))
+    for name in sys.argv[1:] or [*RUNS, *TEACHING_RUNS]:
         with tempfile.TemporaryDirectory() as temporary:
-            print(name, *hash_run(RUNS[name], Path(temporary) / "run"), flush=True)
+            folder = Path(temporary) / "run"
+            train_run(name, folder)
+            print(name, *hash_run(folder), flush=True)
