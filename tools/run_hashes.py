@@ -4,8 +4,8 @@ A change that is to keep results must print the same lines as the commit before 
 
     python tools/run_hashes.py [NAME ...]
 
-A line has the hashes of the episodes, the scores and the weights, and then of all metrics and of the
-whole last checkpoint. Timings, format numbers and the records of settings are left out.
+A line has the hashes of the episodes, the scores and the weights, and then of all metrics and
+the whole last checkpoint. Timings, format numbers and the records of settings are left out.
 
 It needs Zork I and ALFWorld (`pz-envs data get jericho alfworld`).
 """

@@ -21,7 +21,7 @@ from pz_agents.acting.warm_start.policy import WarmPolicy
 from pz_agents.priorzero.text import phases
 from pz_agents.priorzero.text.recovery import Lesson
 from pz_agents.priorzero.text.shortening import PlayTasks, read_best
-from pz_agents.priorzero.text.with_model import TaughtPlannerTrainer
+from pz_agents.priorzero.text.with_model import load_taught_player
 from pz_agents.rollout import Limits
 from pz_agents.worldmodel.texts import Texts
 
@@ -69,7 +69,7 @@ def main() -> None:
     given = parser.parse_args()
     run = given.runs / f"without-{given.without}-{given.seed}"
     teach(given.without, given.seed, run)
-    agent = TaughtPlannerTrainer.player(run, mode="zeroshot")
+    agent = load_taught_player(run, mode="zeroshot")
     wins = []
     for episode in pz_agents.play_held_out(
         agent, ENV, GAMES, env_kwargs={"split": "valid_unseen"}, limits=LIMITS, concurrency=14

@@ -145,7 +145,9 @@ def count_steps(prior: str, seed: int, **language: Any) -> dict[str, int]:
         for step in range(1, MOST_STEPS // settings.turns_per_step + 1):
             run.collect(step)
             run.learn(step)
-            scores = [visit.state.score for visit in run.method.graphs[ENV].visits if visit.depth]
+            scores = [
+                visit.state.score for visit in run.latent.method.graphs[ENV].visits if visit.depth
+            ]
             if max(scores) >= TARGET:
                 found = 1 + int(np.argmax(np.array(scores) >= TARGET))
                 if run.play_held_out([0])[0].score >= TARGET:

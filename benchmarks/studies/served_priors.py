@@ -224,7 +224,7 @@ def train_and_score(study: Study, language: dict[str, Any] | None, seed: int) ->
         for step in range(1, study.steps // settings.turns_per_step + 1):
             run.collect(step)
             logs.append(run.learn(step))
-        graph = run.method.graphs[study.env]
+        graph = run.latent.method.graphs[study.env]
         return {
             "found": logs[-1]["frontier/best_score"],
             "score": run.play_held_out([0])[0].score,

@@ -42,6 +42,11 @@ def policy_folder(folder: Path, file: str = "model.pt") -> Path:
     return newest / "policy"
 
 
+def find_start(settings: Any) -> Path | None:
+    """Return the policy that a run's `start_from` names; None if it names none."""
+    return policy_folder(Path(settings.start_from)) if settings.start_from else None
+
+
 def read_settings(policy: Path) -> Any:
     """Return the settings of the run that trained a policy."""
     saved = upgrade_rooms(_read_versioned_part(policy, "config.json"))

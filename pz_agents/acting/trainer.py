@@ -1,4 +1,7 @@
-"""The base of the trainers that choose from lists of commands."""
+"""The bases of the trainers that choose from lists of commands.
+
+They hold what all of them share: the games, the counters and the list of phases.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +19,7 @@ from pz_agents.acting.collector import (
     mean,
 )
 from pz_agents.acting.evaluation import evaluate
+from pz_agents.acting.phases import Phase, Search
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.policy_records.play import record_of_settings, write_play_record
@@ -35,8 +39,9 @@ class CollectingTrainer(Trainer):
     """Plays and counts the episodes of a run's games. A subclass makes ``games``, and learns.
 
     Attributes:
+        phases: of the run, in their order.
         played: the last collection of each game.
-        warm_start: where the run has one, it takes the first steps.
+        warm_start: the linear policy that the first phase trains, where the run has one.
     """
 
     settings: PlaySettings
@@ -44,6 +49,7 @@ class CollectingTrainer(Trainer):
 
     def __init__(self) -> None:
         self.games: list[Collector] = []
+        self.phases: list[Phase] = [Search()]
         self.played: list[tuple[Collector, list[Played]]] = []
         self.counters = dict.fromkeys(COUNTERS, 0)
         self._is_unchanged = False
@@ -62,35 +68,27 @@ class CollectingTrainer(Trainer):
         """Return the open environments of evaluations in ``env``."""
         return next((game.held_out for game in self.games if game.env == env), None)
 
+    @property
+    def phase(self) -> Phase:
+        """The phase of the next step: the last one that has begun."""
+        return next(phase for phase in reversed(self.phases) if phase.has_begun)
+
     def next_stage(self) -> Stage | None:
-        """Return the warm start's phase while it lasts."""
-        return self.warm_start.next_stage() if self.warm_start else None
+        """Return how the console names the phase of the next step."""
+        return self.phase.next_stage()
 
     def collect(self, step: int) -> None:
-        """Play the step's episodes.
+        """Let the step's phase play its episodes.
 
         An interruption changes only the order of new texts, which is not saved.
         """
         for game in self.games:
             game.collected_tasks.clear()
-        if self.warm_start is None:
-            collected = [game.collect(step) for game in self.games]
-        else:
-            collected = self.warm_start.collect(self.games, step, self._build_search)
-        self.played = list(zip(self.games, collected, strict=True))
+        self.played = list(zip(self.games, self.phase.collect(self.games, step), strict=True))
 
-    def learn(self, step: int) -> dict[str, float]:
-        """Learn from the step's episodes, and return the counters and the metrics."""
-        collected = [played for _, played in self.played]
-        if self.warm_start is None:
-            metrics = self._learn(step)
-        elif self.warm_start.is_learning:
-            _, metrics = self._count_collection(step)
-            metrics |= self.warm_start.learn(collected, step)
-        else:
-            metrics = self._learn(step)
-            metrics |= self.warm_start.judge_search(collected, is_memorized=self._is_memorized())
-        return {**self.counters, **metrics}
+    def has_converged(self) -> bool:
+        """Return whether the phase lets the run end."""
+        return self.phase.has_converged()
 
     def is_warm_start_cut(self) -> bool:
         """Return whether its limit has frozen a warm start that should learn on."""
@@ -116,26 +114,8 @@ class CollectingTrainer(Trainer):
         return [episode for game in self.games for episode in game.play_held_out(build(), numbers)]
 
     def list_caveats(self) -> list[str]:
-        """Say so if the warm start plays in place of the search."""
-        return self.warm_start.list_caveats() if self.warm_start else []
-
-    def _learn(self, step: int) -> dict[str, float]:
-        """Train the method itself, and return its metrics."""
-        raise NotImplementedError
-
-    def _is_memorized(self) -> bool:
-        """Return whether the search may win training tasks that its networks cannot."""
-        return False
-
-    def _build_search(self, game: Collector) -> BaseActor:
-        """Build the actor that a warm start is compared with. It changes nothing that is saved."""
-        raise NotImplementedError
-
-    def _choose_player(self, search: BaseActor) -> BaseActor:
-        """Return the actor of held-out episodes: ``search``, unless a warm start plays alone."""
-        if self.warm_start and self.warm_start.policy.plays_alone:
-            return self.warm_start.build_actor()
-        return search
+        """Say so if another player plays in place of the search."""
+        return self.phase.list_caveats()
 
     def learned_tasks(self) -> Iterable[str]:
         """Return the keys of the tasks of the last collection."""
@@ -163,15 +143,17 @@ class CollectingTrainer(Trainer):
         return [episode for _, played in self.played for episode in played]
 
     @property
-    def _extra_episodes(self) -> list[Played]:
-        """The step's episodes beside its collection, which only the counters include."""
-        return self.warm_start.validated if self.warm_start else []
+    def _played_by_game(self) -> list[list[Played]]:
+        """The last collection's episodes of each game, failed ones too."""
+        return [played for _, played in self.played]
 
     def _count_collection(self, step: int) -> tuple[list[Played], dict[str, float]]:
         """Add the last collection to the counters; return its whole episodes, and its metrics."""
         self._is_unchanged = True
         is_last = step == self.settings.steps
-        count_episodes(self.counters, self._played + self._extra_episodes, step, is_last=is_last)
+        count_episodes(
+            self.counters, self._played + self.phase.extra_episodes, step, is_last=is_last
+        )
         whole = [episode for episode in self._played if episode.error is None]
         self._is_unchanged = False
         metrics = collection_metrics(self._played)
@@ -200,11 +182,12 @@ class ActingTrainer(CollectingTrainer):
         ]
         self._whole_texts = len(texts)  # an interrupted step must not change their numbers
 
-    def _learn(self, step: int) -> dict[str, float]:
+    def learn(self, step: int) -> dict[str, float]:
+        """Learn from the step's whole episodes, and return the counters and the metrics."""
         whole, metrics = self._count_collection(step)
         metrics |= self._learn_from(whole, step)
         self._whole_texts = len(self.texts)
-        return metrics
+        return {**self.counters, **metrics}
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play the held-out episodes."""
@@ -243,4 +226,5 @@ class ActingTrainer(CollectingTrainer):
         raise NotImplementedError
 
     def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
+        """Update the method's own models, and return their metrics."""
         raise NotImplementedError

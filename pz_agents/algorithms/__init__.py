@@ -14,15 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms.parts import Algorithm, Credit, CriticRule, Estimate
-from pz_agents.methods import (
-    LEARN,
-    METHODS,
-    TAUGHT_TEXT_TRAINER,
-    TEXT_PRIORZERO,
-    TRAINER_PLACES,
-    WARM_TEXT_TRAINER,
-    trainer_name,
-)
+from pz_agents.methods import LEARN, METHODS, TRAINER_PLACES, trainer_name
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 from pz_envs.imports import pause_gc
 
@@ -203,11 +195,4 @@ def load_trainer(name: str) -> type[Trainer]:
 
 def find_trainer(settings: Any) -> type[Trainer]:
     """Return the trainer of a run, given its settings or their plain values."""
-    from pz_envs.catalog import load_object
-
-    values = dict(settings)
-    trainer = load_trainer(trainer_name(values))
-    if trainer_name(values) == TEXT_PRIORZERO and values.get("warm_start"):
-        has_model = values.get("language") not in (None, "none")
-        trainer = load_object(TAUGHT_TEXT_TRAINER if has_model else WARM_TEXT_TRAINER)
-    return trainer
+    return load_trainer(trainer_name(dict(settings)))

@@ -26,9 +26,9 @@ from pz_agents.policy_records.play import write_play_record
 from pz_agents.priorzero.engine_probe import EngineProbe
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.model_files import FOLDER
-from pz_agents.priorzero.phases import plan_updates
 from pz_agents.priorzero.prior import OwnPromptPrior
 from pz_agents.priorzero.replay_view import ReplayView
+from pz_agents.priorzero.schedule import plan_updates
 from pz_agents.priorzero.settings import (
     GuidedSettings,
     PriorZeroSettings,

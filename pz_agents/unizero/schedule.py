@@ -19,7 +19,7 @@ class Updates(NamedTuple):
 class Schedule:
     """The world model learns every `wm_every` steps, `replay_ratio` updates for each new turn.
 
-    ``priorzero.phases.Phases`` adds the language model's updates.
+    ``priorzero/schedule.py`` adds the language model's updates.
 
     Attributes:
         wm_turns, llm_turns: turns that each model has not learned from yet.

@@ -43,7 +43,7 @@ def test_recommended_reads_hidden_states_from_the_learner(tmp_path, env):
             metrics = trainer.learn(step)
     assert metrics["train/llm_updates"] > 0 == metrics["failed_priors"]
     assert metrics["train/llm_engine_gap"] < 1e-2
-    assert trainer.texts.states(trainer.replay.segments[-1].observations[:1]).any()
+    assert trainer.latent.texts.states(trainer.latent.replay.segments[-1].observations[:1]).any()
 
 
 @pytest.mark.parametrize("build", [taught, tutored])

@@ -1,4 +1,4 @@
-"""The two phases of a run with a warm start.
+"""The state and the rules of the two phases of a run with a warm start (``acting/phases.py``).
 
 1. The warm start plays every episode, and learns.
 2. It is frozen, and guides the search. Some of each step's episodes go to ``validation.py``.
@@ -148,8 +148,8 @@ class WarmStart:
         return [episode for played in (*self._by_prior, *self._by_search) for episode in played]
 
     def next_stage(self) -> Stage | None:
-        """Return the first phase while it lasts, if the run goes on after it."""
-        if self.is_learning and self._options.steps < self._settings.steps:
+        """Return the first phase, if the run goes on after it."""
+        if self._options.steps < self._settings.steps:
             return Stage("warm start", self._options.steps, then="the slower search")
         return None
 
@@ -168,18 +168,24 @@ class WarmStart:
         """Build the actor that plays by the warm start alone."""
         return WarmActor(self.policy, Texts(), self._settings, self._settings.slots)
 
-    def collect(
+    def choose_player(self, search: BaseActor) -> BaseActor:
+        """Return the actor of held-out episodes: ``search``, unless the warm start plays alone."""
+        return self.build_actor() if self.policy.plays_alone else search
+
+    def collect_alone(self, games: Sequence[Collector], step: int) -> list[list[Played]]:
+        """Play a step of the first phase, and return each game's episodes."""
+        settings = self._settings
+        actors = [SamplingActor(self.policy, Texts(), settings, settings.slots) for _ in games]
+        self._share_out(actors)
+        return [game.collect(step, actor) for game, actor in zip(games, actors, strict=True)]
+
+    def collect_with_search(
         self, games: Sequence[Collector], step: int, build_search: Callable[[Collector], BaseActor]
     ) -> list[list[Played]]:
-        """Play a step, and return each game's training episodes.
+        """Play a step of the second phase, and return each game's training episodes.
 
         ``build_search`` builds the actor that searches in a game without exploring.
         """
-        settings = self._settings
-        if self.is_learning:
-            actors = [SamplingActor(self.policy, Texts(), settings, settings.slots) for _ in games]
-            self._share_out(actors)
-            return [game.collect(step, actor) for game, actor in zip(games, actors, strict=True)]
         self._share_out([game.actor for game in games])
         self._by_prior, self._by_search, collected = [], [], []
         seeds = self._list_validation_seeds(step)

@@ -1,4 +1,4 @@
-"""PriorZero from rewards alone: the world model of text, with the warm start as its prior.
+"""The agent of PriorZero from rewards: the world model of text, with the warm start as its prior.
 
 The warm start counts as a language model's zero-shot scores do in ``on_planner.py``.
 """
@@ -12,25 +12,17 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.acting.actor import BaseActor, Choice, Position
+from pz_agents.acting.actor import Choice, Position
 from pz_agents.acting.choice_notes import describe_parts
-from pz_agents.acting.collector import Collector
-from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.acting.warm_start.actor import WARM_START_NOTE, WarmActor, WarmPrior, warn_of_mode
-from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.acting.warm_start.policy import WarmPolicy
 from pz_agents.planner.policy import Policy
 from pz_agents.priorzero.text.on_planner import (
-    WEIGHTS_FILE,
     GuidedPlannerActor,
     GuidedPlannerAgent,
     GuidedPlannerSettings,
-    GuidedPlannerTrainer,
 )
-from pz_agents.priorzero.text.prior_weights import PriorWeights
-from pz_agents.training._run_files import read_json
-from pz_agents.worldmodel.texts import Texts
 
 
 class NotingActor(GuidedPlannerActor):
@@ -81,43 +73,3 @@ class WarmPlannerAgent(GuidedPlannerAgent):
             return WarmActor(self._warm_policy, self._texts, settings, slots)
         parts = policy, self._texts, settings, self._weights
         return NotingActor(*parts, warm_policy=self._warm_policy, slots=slots)
-
-
-class WarmPlannerTrainer(GuidedPlannerTrainer):
-    """Trains the warm start, and then the planner with it."""
-
-    warm_start: WarmStart
-
-    def _start_prior(
-        self, settings: GuidedPlannerSettings, resumed: Path | None, state: Any
-    ) -> None:
-        assert settings.warm_start is not None
-        start = None
-        if settings.start_from and not resumed:
-            start = policy_folder(Path(settings.start_from))
-            if getattr(read_settings(start), "prior_weights", ()) == settings.prior_weights:
-                self.weights = PriorWeights(settings.prior_weights, read_json(start / WEIGHTS_FILE))
-        cheap_part = settings.model_copy(update={"steps": settings.steps_without_model})
-        self.warm_start = WarmStart(cheap_part, settings.warm_start, resumed, start)
-        self.prior = WarmPrior(self.warm_start.policy)
-
-    @staticmethod
-    def player(folder: Path, **kwargs: Any) -> WarmPlannerAgent:
-        """Return the agent that plays what was learned, from a run's or a policy's folder."""
-        return WarmPlannerAgent(folder=str(folder), **kwargs)
-
-    def has_converged(self) -> bool:
-        """Return whether the search has stopped gaining."""
-        return self.settings.stop_early and self.warm_start.has_search_ended
-
-    def save(self, folder: Path) -> None:
-        """Also write the warm start."""
-        super().save(folder)
-        self.warm_start.save(folder)
-
-    def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
-        actor = super()._actor(explore=explore)
-        return actor if explore else self._choose_player(actor)
-
-    def _build_search(self, game: Collector) -> BaseActor:
-        return self._new_actor(Texts(), explore=False)

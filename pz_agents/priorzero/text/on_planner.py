@@ -1,4 +1,4 @@
-"""PriorZero on the planner: a language model guides the search, and the search may teach it.
+"""The settings, actors and agent of PriorZero over text: a prior guides the planner's search.
 
     score(a) = the planner's score(a) + w log((1 - e) prior(a) + e / A)
 
@@ -28,10 +28,8 @@ import numpy as np
 from pydantic import BeforeValidator, Field, NonNegativeFloat, model_validator
 
 from pz_agents.acting.actor import Position, PriorActor
-from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.root_prior import ActionScores
-from pz_agents.acting.warm_start.actor import WarmPrior
 from pz_agents.acting.warm_start.settings import OptionalWarmStart
 from pz_agents.learner.memory import COMMAND_TOKENS
 from pz_agents.learner.workload import USED_TURNS, RunTokens, Workload
@@ -41,17 +39,14 @@ from pz_agents.planner.actor import PlannerActor, Play
 from pz_agents.planner.agent import PlannerAgent
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.prior import TextPrior
-from pz_agents.planner.profile import Profile, find_common_sentences
-from pz_agents.planner.reader.tokens import join_tokens
+from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.planner.trainer import PlannerTrainer
-from pz_agents.priorzero.model_files import copy_policy, trained_model
+from pz_agents.priorzero.model_files import trained_model
 from pz_agents.priorzero.prior import (
     AUTO,
     LanguagePrior,
     LanguageSettings,
-    get_sampled_tokens,
     make_prior,
 )
 from pz_agents.priorzero.settings import PriorZeroSettings, check_engines, place_learner
@@ -60,7 +55,6 @@ from pz_agents.priorzero.text.learned_prior import LearnedPrior
 from pz_agents.priorzero.text.prior_weights import PriorWeights, discounted_returns
 from pz_agents.priorzero.text.short_look import choose_kind
 from pz_agents.priorzero.text.teaching import (
-    Teacher,
     TeachingPhases,
     TeachingSettings,
     load_own_prior,
@@ -68,11 +62,10 @@ from pz_agents.priorzero.text.teaching import (
 from pz_agents.priorzero.text.trial import TASKS
 from pz_agents.search.mcts import softmax
 from pz_agents.search.tree import Floats
-from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training._run_files import read_json
 from pz_agents.training.settings import FleetSettings, RankSettings, TrainSettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
-from pz_envs.seeding import generator
 
 _UNIFORM_SHARE, _LEARNED_UNIFORM_SHARE = 0.05, 0.001
 """Mixed into the prior, so that no command is ruled out. A learned one ranks unlikely ones too."""
@@ -397,7 +390,7 @@ class GuidedPlannerAgent(PlannerAgent):
     def _load_prior(self, stored: GuidedPlannerSettings, place: Path, state: Any) -> None:
         self._prior: LanguagePrior | None = None
         mode = self._mode
-        language, taught = _with_kind(stored, state), trained_model(place)
+        language, taught = resolve_language(stored, state), trained_model(place)
         if mode == "llm" or (taught and language.kind == "own"):
             self._prior = load_own_prior(str(taught or language.model))
         elif language.is_learned:
@@ -418,103 +411,9 @@ class GuidedPlannerAgent(PlannerAgent):
         return GuidedPlannerActor(*given, slots=slots, explore=False, prior=self._prior)
 
 
-class GuidedPlannerTrainer(PlannerTrainer):
-    """Trains the planner with a language model as its prior, and may teach that model.
-
-    Attributes:
-        language: the settings of the prior, with what `auto` has chosen.
-    """
-
-    Settings: ClassVar[Any] = GuidedPlannerSettings
-
-    settings: GuidedPlannerSettings
-    _collecting: list[GuidedPlannerActor]  # type: ignore[assignment]
-    prior: LanguagePrior | LearnedPrior | WarmPrior
-    language: LanguageSettings | None = None
-    _teacher: Teacher | None = None
-    _collected_tokens = 0
-
-    def __init__(self, settings: GuidedPlannerSettings, folder: Path, resumed: Path | None) -> None:
-        state = read_json(resumed / "policy" / WEIGHTS_FILE) if resumed else None
-        self.weights = PriorWeights(settings.prior_weights, state)
-        self._start_prior(settings, resumed, state)
-        super().__init__(settings, folder, resumed)
-
-    def _start_prior(
-        self, settings: GuidedPlannerSettings, resumed: Path | None, state: Any
-    ) -> None:
-        language = self.language = _with_kind(settings, state)
-        if teaching := settings.language_learner:
-            self._teacher = Teacher(language.model, teaching, settings.seed)
-        if language.is_learned:
-            self.text_prior = self.prior = LearnedPrior(language)
-            if resumed:
-                self.prior.load(resumed)
-            elif settings.start_from:
-                self.prior.start_from(policy_folder(Path(settings.start_from)))
-        elif self._teacher and language.kind == "own":
-            self.prior = self._teacher.prior
-        else:
-            self.prior = make_prior(load_model(language.model), language)
-        if self._teacher and resumed:
-            self._teacher.load(resumed)
-
-    @staticmethod
-    def player(folder: Path, **kwargs: Any) -> GuidedPlannerAgent:
-        """Return the agent that plays what was learned, from a run's or a policy's folder."""
-        return GuidedPlannerAgent(folder=str(folder), **kwargs)
-
-    copy_policy = staticmethod(copy_policy)
-
-    def collect(self, step: int) -> None:
-        """Play the step's episodes, with a prior that is as fresh as after a resume."""
-        self.prior.clear_caches()
-        for actor in self._collecting:
-            actor.returns.clear()
-        tokens_before = get_sampled_tokens(self.prior)
-        super().collect(step)
-        self._collected_tokens = get_sampled_tokens(self.prior) - tokens_before
-
-    def has_converged(self) -> bool:
-        """Return whether the planner has converged, and has no language model to teach."""
-        return self._teacher is None and super().has_converged()
-
-    def save(self, folder: Path) -> None:
-        """Also write what was measured of the prior's weights, and what the models have learned."""
-        super().save(folder)
-        kind = {"kind": self.language.kind} if self.language else {}
-        write_json(folder / "policy" / WEIGHTS_FILE, self.weights.state() | kind)
-        if isinstance(self.prior, LearnedPrior):
-            self.prior.save(folder)
-        if self._teacher:
-            self._teacher.save(folder)
-
-    def _new_actor(self, texts: Texts, *, explore: bool) -> GuidedPlannerActor:
-        if not explore:
-            self.prior.clear_caches()
-        given, slots = (self.policy, texts, self.settings, self.weights), self.settings.slots
-        if isinstance(self.prior, LearnedPrior):
-            return LearnedPriorActor(*given, slots=slots, explore=explore, learned=self.prior)
-        return GuidedPlannerActor(*given, slots=slots, explore=explore, prior=self.prior)
-
-    def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
-        self.weights.observe([row for actor in self._collecting for row in actor.returns])
-        new = [play.episode for actor in self._collecting for play in actor.finished]
-        random = generator(self.settings.seed, "prior", step)
-        metrics = {"sampled_tokens": float(self._collected_tokens)}
-        if new and isinstance(self.prior, LearnedPrior):
-            # First, so that the policy head learns only what the prior leaves open.
-            view = self.policy.view._replace(common=find_common_sentences([*self.episodes, *new]))
-            contexts = [join_tokens(view.begin(one.instruction).observe("", ())[0]) for one in new]
-            metrics |= self.prior.learn(new, contexts, random)
-        metrics |= super()._learn_from(episodes, step)
-        if new and self._teacher and step >= self._teacher.first_step:
-            game = self._collecting[0].game
-            metrics |= self._teacher.learn(self.episodes, self.policy, game, random)
-        return metrics | {"train/prior_weight": self.weights.best}
-
-
-def _with_kind(settings: GuidedPlannerSettings, state: dict[str, Any] | None) -> LanguageSettings:
+def resolve_language(
+    settings: GuidedPlannerSettings, state: dict[str, Any] | None
+) -> LanguageSettings:
     """Return the prior's settings; `auto` becomes the kind in ``state``, or a new choice."""
     language = settings.language
     assert language is not None

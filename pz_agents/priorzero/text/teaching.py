@@ -109,7 +109,7 @@ class TeachingPhases(Settings):
         return self
 
 
-class Teacher:
+class FineTuner:
     """Holds the language model ``spec``, and trains it in place.
 
     Attributes:

@@ -253,8 +253,10 @@ def test_start_from_takes_the_heads(games, tmp_path):
     trust = read_metrics(tmp_path / "first/metrics.jsonl")[-1]["trust/spread"]
     settings = recommended(**given, start_from=str(tmp_path / "first"))
     with closing(find_trainer(settings)(settings, tmp_path, None)) as trainer:
-        assert trainer.method.heads.trust.spread == pytest.approx(trust)
-        assert trainer.method.heads._window.reward.max() == 100 / (1 + settings.improve.win_bonus)
+        assert trainer.latent.method.heads.trust.spread == pytest.approx(trust)
+        assert trainer.latent.method.heads._window.reward.max() == 100 / (
+            1 + settings.improve.win_bonus
+        )
 
 
 @pytest.mark.parametrize("algorithm", ["unizero", "priorzero", "priorzero-ppo"])

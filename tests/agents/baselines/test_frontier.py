@@ -363,16 +363,12 @@ def test_the_prior_guides_the_exploration_and_is_not_asked_on_a_recorded_path(tm
             self.asked += len(moments)
             return [ActionScores(-50.0 * (np.arange(4) != House.right[m.turn])) for m in moments]
 
-    class Guided(load_trainer("unizero")):
-        def _start_prior(self, stack, start, *, resumed):
-            self.prior, self.searches_with_prior = Knowing(), True
-
-    frontier = {"search_share": 0}
-    trainer = Guided(
-        settings("unizero", slots=1, turns_per_step=41, frontier=frontier), tmp_path, None
-    )
+    given = settings("unizero", slots=1, turns_per_step=41, frontier={"search_share": 0})
+    trainer, prior = load_trainer("unizero")(given, tmp_path, None), Knowing()
+    [game], build = trainer.games, trainer.latent.build_collecting_actor
+    game.actor = build(game.env, explore=True, commands=(), prior=prior)
     trainer.collect(1)
     trainer.close()
     [(_, played)] = trainer.played
     assert played[1].reward == 4
-    assert 0 < trainer.prior.asked < 30
+    assert 0 < prior.asked < 30

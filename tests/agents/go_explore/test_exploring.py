@@ -85,9 +85,12 @@ def settings(algorithm="unizero", **changes):
     return load_trainer(algorithm).Settings(**small | changes)
 
 
-def collect(folder, kind=LatentTrainer, **parts):
+def collect(folder, prior=None, **parts):
     """Return a trainer after one step with few updates, and the step's episodes."""
-    with closing(kind(settings(exploring=parts, max_updates=1), folder, None)) as trainer:
+    with closing(LatentTrainer(settings(exploring=parts, max_updates=1), folder, None)) as trainer:
+        if prior is not None:
+            [game], build = trainer.games, trainer.latent.build_collecting_actor
+            game.actor = build(game.env, explore=True, commands=(), prior=prior)
         trainer.collect(1)
         trainer.learn(1)
     return trainer, trainer.played[0][1]
@@ -130,7 +133,7 @@ def test_novelty_and_returns_each_find_what_noise_does_not(tmp_path, part, other
 @pytest.mark.parametrize("backups", [True, False])
 def test_backups_teach_the_code_in_turns_that_were_played_before_it_was_found(tmp_path, backups):
     trainer, _ = collect(tmp_path, backups=backups, best_share=0)
-    lost = next(segment for segment in trainer.replay.segments if len(segment.actions) == 1)
+    lost = next(segment for segment in trainer.latent.replay.segments if len(segment.actions) == 1)
     assert (lost.policy_target[0][CODE[0]] > 0.99) == backups
     assert lost.values == pytest.approx([10 * 0.98**5] * backups)
 
@@ -138,7 +141,7 @@ def test_backups_teach_the_code_in_turns_that_were_played_before_it_was_found(tm
 @pytest.mark.parametrize("share", [0.5, 0])
 def test_self_imitation_fills_its_share_of_a_batch_with_the_best_episode(tmp_path, share):
     trainer, _ = collect(tmp_path, best_share=share)
-    drawn = trainer.replay.draw(200, 6, np.random.default_rng(0))
+    drawn = trainer.latent.replay.draw(200, 6, np.random.default_rng(0))
     assert bool((drawn.batch.rewards[100:].sum(1) == 10).all()) == bool(share)
 
 
@@ -153,10 +156,10 @@ def test_updates_go_on_until_the_best_episode_is_played_and_no_longer(tmp_path, 
 
 def test_a_turn_is_drawn_by_its_error_unless_its_context_has_two_targets(tmp_path):
     trainer, _ = collect(tmp_path)
-    replay, played = trainer.replay, (0, 0, 0, 1, 0)
+    replay, played = trainer.latent.replay, (0, 0, 0, 1, 0)
     lists, targets = ((0, 1),) * 5, tuple(np.eye(2)[list(played)])
     segment = Segment((2,) * 6, played, (1, 2, 3, 4, 5), lists, targets, False)
-    [errors] = ImitationErrors(trainer.learner.model, replay, [segment], 2.0).measure()
+    [errors] = ImitationErrors(trainer.latent.world.model, replay, [segment], 2.0).measure()
     assert (errors > 1).tolist() == [True, True, False, False, True]
     replay.favour([segment], 0.5)
     replay.prioritise_favoured([np.eye(5)[3]])
@@ -219,13 +222,9 @@ def test_a_good_prior_finds_the_code_sooner_and_a_wrong_one_does_not_hide_it(tmp
         def score_actions(moments):
             return [ActionScores(nats * (np.arange(4) == CODE[x.turn])) for x in moments]
 
-        class Guided(LatentTrainer):
-            def _start_prior(self, stack, start, *, resumed):
-                asked = SimpleNamespace(history=0, reasoning=False)
-                self.prior = SimpleNamespace(settings=asked, score_actions=score_actions)
-                self.searches_with_prior, self.counters["failed_priors"] = True, 0
-
-        return [episode.reward for episode in collect(tmp_path, Guided, **parts)[1]].index(10)
+        asked = SimpleNamespace(history=0, reasoning=False)
+        prior = SimpleNamespace(settings=asked, score_actions=score_actions)
+        return [episode.reward for episode in collect(tmp_path, prior, **parts)[1]].index(10)
 
     assert 2 * first_win(9.0) < first_win(9.0, prior_power=0) < first_win(-9.0)
 

@@ -57,4 +57,4 @@ def test_it_climbs_only_without_the_credit_also_after_a_resume(drops, tmp_path, 
             (played,) = trainer.play_held_out([0])
     expect(played.score, ">=", 1 if drops else 0.9)
     assert played.success == drops
-    assert any(0.9 in episode.rewards for episode in trainer.episodes) != drops
+    assert any(0.9 in episode.rewards for episode in trainer.planner.episodes) != drops

@@ -21,7 +21,7 @@ from pz_agents.models import load_model
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.weights import mapped
 from pz_agents.priorzero.agent import PriorZeroAgent
-from pz_agents.priorzero.phases import Phases, forecast_updates
+from pz_agents.priorzero.schedule import PriorZeroSchedule, forecast_updates
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.runtime import open_runtime
 from pz_agents.training.configure.loading import settings_of
@@ -57,7 +57,7 @@ def test_the_papers_preset_demands_a_model_and_has_each_games_turns():
 
 
 def test_an_online_phase_learns_from_its_own_turns():
-    phases, taken = Phases(large(phase_updates=20)), []
+    phases, taken = PriorZeroSchedule(large(phase_updates=20)), []
     for step in range(1, 8):
         assert phases.collects
         phases.add_turns(100)

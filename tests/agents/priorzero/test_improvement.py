@@ -10,9 +10,9 @@ import pytest
 
 from pz_agents.algorithms import load_trainer
 from pz_agents.priorzero.agent import PriorZeroAgent
-from pz_agents.priorzero.phases import forecast_updates
 from pz_agents.priorzero.ppo.trials import Trials
 from pz_agents.priorzero.replay_view import ReplayView
+from pz_agents.priorzero.schedule import forecast_updates
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training import checkpoint
@@ -97,7 +97,7 @@ def test_shuffled_rewards_leave_a_good_prior_alone(tmp_path, seed, expect):
 def test_tree_without_trust_is_skipped(tmp_path):
     with start(with_prior("GoodPrior", steps=1), tmp_path) as trainer:
         take_steps(trainer)
-        searched = [one.searches[0].visits.any() for one in trainer.replay.segments]
+        searched = [one.searches[0].visits.any() for one in trainer.latent.replay.segments]
         assert 0 < np.mean(searched) < 0.5
         [step] = trainer.play_held_out([0])[0].steps
         thinking = read_thinking(step.notes, step.action, "")
@@ -105,7 +105,7 @@ def test_tree_without_trust_is_skipped(tmp_path):
         assert "no trust" in thinking.no_search
         assert "without MCTS" in trainer.list_caveats()[0]
 
-        heads = trainer.method.heads
+        heads = trainer.latent.method.heads
         heads.trust = heads.trust._replace(tree=0.5)
         [step] = trainer.play_held_out([0])[0].steps
         assert step.notes["imagined_steps"] > 1
@@ -120,7 +120,7 @@ def test_tree_without_trust_is_skipped(tmp_path):
 def test_readers_of_visits_keep_the_tree(tmp_path, reader):
     with start(with_prior("GoodPrior", steps=1, **reader), tmp_path) as trainer:
         take_steps(trainer)
-        assert all(one.searches[0].visits.any() for one in trainer.replay.segments)
+        assert all(one.searches[0].visits.any() for one in trainer.latent.replay.segments)
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,10 @@ def test_weight_0_plays_as_no_prior(tmp_path):
     def commands(**changes):
         with start(recommended(env=LINE, steps=3, **changes), tmp_path) as trainer:
             take_steps(trainer)
-            return [list(map(trainer.texts.string, one.actions)) for one in trainer.replay.segments]
+            return [
+                list(map(trainer.latent.texts.string, one.actions))
+                for one in trainer.latent.replay.segments
+            ]
 
     assert commands(language="none") == commands(root={"llm_prior_weight": 0}) != commands()
 
@@ -164,12 +167,14 @@ def test_untrained_search_plays_the_priors_command(tmp_path):
 def test_samples_keep_their_thoughts_and_the_greedy_reply(tmp_path):
     with start(recommended(env=COUNTDOWN, steps=1, wm_llm_ratio=1), tmp_path) as trainer:
         take_steps(trainer)
-    segment, prior = trainer.replay.segments[0], trainer.prior
-    moment = ReplayView(trainer.replay, trainer.texts, read_instruction=True).moment(segment, 0, 0)
+    segment, prior = trainer.latent.replay.segments[0], trainer.prior
+    moment = ReplayView(trainer.latent.replay, trainer.latent.texts, read_instruction=True).moment(
+        segment, 0, 0
+    )
     [greedy] = prior.model.generate([replace(prior._request_proposal(moment), temperature=0)])
     record = segment.searches[0]
     assert record.reply_ids[: record.reply_lengths[0]].tolist() == greedy.token_ids.tolist()
-    assert len(greedy.text) > 2 * len(trainer.texts.string(segment.lists[0][0]))
+    assert len(greedy.text) > 2 * len(trainer.latent.texts.string(segment.lists[0][0]))
 
 
 @pytest.mark.parametrize(
@@ -207,8 +212,10 @@ def test_memory_does_not_grow_with_the_run(tmp_path):
         sizes = []
         for first in (1, 4):
             take_steps(trainer, first, first + 2)
-            window = trainer.method.heads._window
-            sizes.append((len(trainer.texts), len(trainer.texts.vectors), len(window.reward)))
+            window = trainer.latent.method.heads._window
+            sizes.append(
+                (len(trainer.latent.texts), len(trainer.latent.texts.vectors), len(window.reward))
+            )
     assert sizes[0] == sizes[1]
 
 
@@ -220,7 +227,7 @@ def test_api_model_trains_on_a_local_encoder(tmp_path, env, encoder):
             metrics = take_steps(trainer)
     assert forecast_updates(settings).endswith(f"Values are learned on {encoder or 'n-grams'}")
     assert metrics["train/updates"] > 0 == metrics["failed_priors"]
-    assert trainer.replay.segments[-1].searches[0].llm_scores.argmax() == 0
+    assert trainer.latent.replay.segments[-1].searches[0].llm_scores.argmax() == 0
 
 
 def test_ppo_pays_the_return_and_counts_its_tries(tmp_path, monkeypatch):
@@ -263,8 +270,8 @@ def test_cut_samples_are_named_and_make_no_list(tmp_path, caplog):
     ) as trainer:
         take_steps(trainer)
     assert "100% of all were cut. Raise language.max_new_tokens" in caplog.text
-    view = ReplayView(trainer.replay, trainer.texts, read_instruction=True)
-    assert view.moment(trainer.replay.segments[0], 0, 0).commands == ()
+    view = ReplayView(trainer.latent.replay, trainer.latent.texts, read_instruction=True)
+    assert view.moment(trainer.latent.replay.segments[0], 0, 0).commands == ()
 
 
 def test_start_from_a_run_on_ngrams_warns(tmp_path, caplog):

@@ -44,15 +44,15 @@ def trained(folder, **changes):
 
 def test_own_root_policy_selects_the_commands(tmp_path):
     trainer = trained(tmp_path, root_policy=own("LastCommand"), wm_llm_ratio=1)
-    played = {trainer.texts.string(one.actions[0]) for one in trainer.replay.segments}
+    played = {trainer.latent.texts.string(one.actions[0]) for one in trainer.latent.replay.segments}
     assert played == {"press blue"}
 
 
 def test_own_encoder_gets_text_and_hashes_apart(tmp_path):
     trainer = trained(tmp_path, reader=own("WordCounts"), read_visit=True, wm_llm_ratio=1)
-    state = trainer.replay.segments[0].observations[0]
-    words = len(trainer.texts.string(state).split())
-    assert trainer.texts.states([state]).tolist() == [[words - 24, 1]]
+    state = trainer.latent.replay.segments[0].observations[0]
+    words = len(trainer.latent.texts.string(state).split())
+    assert trainer.latent.texts.states([state]).tolist() == [[words - 24, 1]]
 
 
 def test_own_targets_are_what_the_model_learns(tmp_path):

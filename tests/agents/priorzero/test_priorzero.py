@@ -15,8 +15,8 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.models import load_model
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.phases import Phases
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
+from pz_agents.priorzero.schedule import PriorZeroSchedule
 from pz_agents.priorzero.settings import LanguageLearnerSettings, PriorZeroSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
@@ -424,7 +424,7 @@ def test_a_frozen_encoder_reads_every_state_once(tmp_path, encoder, monkeypatch)
 
 def test_both_halves_learn_by_their_shares_in_every_step():
     given = settings("x", wm_llm_ratio=0.8, replay_ratio=0.1)
-    phases = Phases(given)
+    phases = PriorZeroSchedule(given)
     for step in range(3):
         phases.add_turns(80)
         found = phases.due(step)
@@ -447,7 +447,7 @@ def test_rarely_changed_settings_keep_their_place_in_the_identity():
 def test_each_half_learns_only_in_the_steps_that_are_its_own():
     given = {"env": HOUSE, "steps": 6, "replay_ratio": 1, "wm_llm_ratio": 0.5, "llm_every": 3}
     chosen = PriorZeroSettings(**given, phase="parallel", wm_every=2)
-    phases, taken = Phases(chosen), []
+    phases, taken = PriorZeroSchedule(chosen), []
     for step in range(1, 7):
         phases.add_turns(10)
         taken.append(phases.due(step))
@@ -469,7 +469,7 @@ def test_the_losss_settings_are_also_taken_from_their_earlier_section():
 
 def test_a_stretch_is_as_long_as_the_ratio_says():
     given = PriorZeroSettings(env=HOUSE, steps=1)
-    phases = Phases(given)
+    phases = PriorZeroSchedule(given)
     phases.load_state({"wm_turns": 5000, "llm_turns": 5000, "stretch": 1500})
     found = phases.due(1)
     assert (found.world, found.language) == (500, 0)
@@ -484,7 +484,7 @@ def test_a_stretch_is_as_long_as_the_ratio_says():
 @pytest.mark.parametrize("changes", [{"language": None}, {"language_learner": None}])
 def test_what_is_not_trained_has_no_phase(changes):
     given = PriorZeroSettings(env=HOUSE, steps=1, **changes)
-    phases = Phases(given)
+    phases = PriorZeroSchedule(given)
     phases.load_state({"wm_turns": 100, "llm_turns": 100, "stretch": 10**6})
     assert phases.collects
     assert phases.due(1) == (10, 0)

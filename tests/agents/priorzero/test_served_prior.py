@@ -14,8 +14,8 @@ from pz_agents.cli import app
 from pz_agents.errors import LimitReachedError, NoAccessError, WrongModelError
 from pz_agents.models import load_model, tiny_folder
 from pz_agents.models.prices import Price
-from pz_agents.priorzero.phases import forecast_updates
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
+from pz_agents.priorzero.schedule import forecast_updates
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.spending import meter_run

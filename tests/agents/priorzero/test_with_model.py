@@ -18,8 +18,8 @@ from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.priorzero.rows import make_conversation_rows
 from pz_agents.priorzero.text.fair_trial import FairTrial, put_repeats_last
 from pz_agents.priorzero.text.hindsight import find_labels
-from pz_agents.priorzero.text.phases import read_player
 from pz_agents.priorzero.text.shortening import find_revealing, select_best, shorten
+from pz_agents.priorzero.text.student import read_player
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train

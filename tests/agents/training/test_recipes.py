@@ -12,7 +12,7 @@ from pz_agents.errors import EngineStartError
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, plan_text
 from pz_agents.learner.training_time import estimate_run
 from pz_agents.llm_rl.default_engine import add_default_engine, survive_default_engine
-from pz_agents.priorzero.phases import plan_updates
+from pz_agents.priorzero.schedule import plan_updates
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.resuming import compare_values, write_settings
 from pz_bench.cli import app as bench

@@ -37,9 +37,9 @@ def compare_with_the_cpu(device, folder):
         trainer = LatentTrainer(settings(device=name, **SMALL), folder, None)
         trainer.collect(1)
         metrics[name] = trainer.learn(1)
-        segment = trainer.replay.segments[0]
-        advantages[name] = estimate_advantages(trainer.learner, segment, trainer.texts)
-        assert trainer.learner.target.device.type == name
+        segment = trainer.latent.replay.segments[0]
+        advantages[name] = estimate_advantages(trainer.latent.world, segment, trainer.latent.texts)
+        assert trainer.latent.world.target.device.type == name
         trainer.save(folder)
         trainer.close()
     assert metrics["cpu"]["train/updates"] > 1

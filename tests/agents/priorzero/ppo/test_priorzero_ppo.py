@@ -12,7 +12,6 @@ from pz_agents.config import parse_settings
 from pz_agents.errors import EngineMissing
 from pz_agents.models import load_model
 from pz_agents.models.scripted import ScriptedModel
-from pz_agents.priorzero.phases import Phases
 from pz_agents.priorzero.ppo.learner import reply_metrics
 from pz_agents.priorzero.ppo.prompts import Answer, AnswerPrior
 from pz_agents.priorzero.ppo.settings import PpoSettings
@@ -23,6 +22,7 @@ from pz_agents.priorzero.ppo.trials import (
     Trials,
     reward_terms,
 )
+from pz_agents.priorzero.schedule import PriorZeroSchedule
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError, DataError
 from tests.support.house import DOORS, HOUSE
@@ -142,7 +142,7 @@ def lreward_terms(given, turns, steps):
     """Return all updates of each half over steps of so many turns, as a run counts them."""
     state, world, language = {}, 0, 0
     for step in range(steps):
-        phases = Phases(given)
+        phases = PriorZeroSchedule(given)
         phases.load_state(state)
         if phases.collects:
             phases.add_turns(turns)

@@ -7,7 +7,7 @@ from stopping import stop_at
 
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
-from pz_agents.priorzero.phases import Phases
+from pz_agents.priorzero.schedule import PriorZeroSchedule
 from pz_agents.priorzero.text.prior_weights import PriorWeights
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
@@ -99,7 +99,7 @@ def test_the_reader_tells_apart_boards_with_the_same_n_grams():
 @pytest.mark.parametrize(("turns", "most", "due"), [(100, 0, 100), (100, 8, 16), (10, 8, 10)])
 def test_max_updates_limits_each_step_and_keeps_the_share_of_the_models(turns, most, due):
     values = {"preset": "reader", "phase": "sequential", "wm_llm_ratio": 0.5, "max_updates": most}
-    phases = Phases(settings_of(SMALL | values | {"wm_every": 2, "llm_every": 2}))
+    phases = PriorZeroSchedule(settings_of(SMALL | values | {"wm_every": 2, "llm_every": 2}))
     phases.add_turns(turns)
     assert (phases.due(1), phases.due(2)) == ((0, 0), (due, due))
 

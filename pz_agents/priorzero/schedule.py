@@ -13,7 +13,7 @@ _ROUNDING = 1e-6
 _FORECAST_STEPS = 20_000
 
 
-class Phases(Schedule):
+class PriorZeroSchedule(Schedule):
     """The schedule of a world model and a language model, in the order that `phase` names.
 
     Attributes:
@@ -115,13 +115,13 @@ def plan_updates(settings: GuidedSettings) -> list[Updates]:
     """Return the updates of each step, if every episode reaches its turn limit."""
     turns = settings.turns_per_step or settings.episodes_per_step * settings.max_turns
     turns *= len(settings.games)
-    phases, collections, updates = Phases(settings), 0, []
+    schedule, collections, updates = PriorZeroSchedule(settings), 0, []
     for step in range(1, min(settings.steps, _FORECAST_STEPS) + 1):
-        if phases.collects:
+        if schedule.collects:
             collections += 1
-            phases.add_turns(turns * (collections > settings.off_policy))
-        updates.append(phases.due(step))
-        phases.record(updates[-1])
+            schedule.add_turns(turns * (collections > settings.off_policy))
+        updates.append(schedule.due(step))
+        schedule.record(updates[-1])
         if collections * turns >= settings.max_env_steps > 0:
             break
     return updates
