@@ -67,7 +67,7 @@ TRAINER_PLACES: Mapping[str, str] = {
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
     "priorzero-ppo": "pz_agents.priorzero.ppo.trainer:PpoTrainer",
     "planner": "pz_agents.planner.trainer:PlannerTrainer",
-    "priorzero-planner": "pz_agents.priorzero.text.on_planner:GuidedPlannerTrainer",
+    "priorzero-planner": "pz_agents.priorzero.text.trainer:TextTrainer",
     "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
     "graph": "pz_agents.go_explore.trainer:GraphTrainer",
     LEARN: "pz_agents.experience.trainer:LearnTrainer",
@@ -76,12 +76,6 @@ TRAINER_PLACES: Mapping[str, str] = {
 
 TEXT_PRIORZERO = "priorzero-planner"
 """The trainer of `priorzero` with `world_model=text`."""
-
-WARM_TEXT_TRAINER = "pz_agents.priorzero.text.from_rewards:WarmPlannerTrainer"
-"""Its subclass for a run with a warm start."""
-
-TAUGHT_TEXT_TRAINER = "pz_agents.priorzero.text.with_model:TaughtPlannerTrainer"
-"""That one's subclass for a run with a language model too."""
 
 LATENT_METHODS: Mapping[str, str] = {
     "unizero": "pz_agents.unizero.method:UniZero",
