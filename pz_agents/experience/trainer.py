@@ -28,7 +28,7 @@ import pydantic
 from pz_agents._user_code import is_pz_module
 from pz_agents.cluster.registrations import name_registrations, register_games
 from pz_agents.errors import AgentError
-from pz_agents.experience.round_trip import hash_attributes, list_lost
+from pz_agents.sdk.round_trip import hash_attributes, list_lost
 from pz_agents.models import load_model
 from pz_agents.policy_records.trained_tasks import episode_key
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes, store

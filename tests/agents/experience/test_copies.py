@@ -11,7 +11,7 @@ import pytest
 import torch
 
 from pz_agents import train
-from pz_agents.experience.round_trip import hash_attributes, list_lost
+from pz_agents.sdk.round_trip import hash_attributes, list_lost
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk.changes import describe_change, watch_changes
