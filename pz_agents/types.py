@@ -42,7 +42,7 @@ No log-prob is above 0. The learner uses its own log-prob for such a token.
 """
 
 
-@added_from("masks")
+@added_from("masks", "quoted")
 @dataclass(frozen=True, slots=True, eq=False)
 class Sample:
     """One completion as it was sampled.
@@ -57,6 +57,7 @@ class Sample:
         ``log_probs`` are then that policy's, each given the tokens before it.
     masks: for each token, the compressed set of ids that a grammar allowed; the softmax of
         ``log_probs`` is over these alone. Empty without constrained decoding.
+    quoted: the reply was given, not sampled (``ZeroShot.quote``); ``log_probs`` are 0.
     """
 
     prompt_ids: Ids
@@ -68,6 +69,7 @@ class Sample:
     allowed: tuple[Ids, ...] = ()
     choices: tuple[tuple[int, ...], ...] = ()
     masks: tuple[bytes, ...] = ()
+    quoted: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -152,21 +154,26 @@ class Step:
         return self.other_samples if self.sample is None else (*self.other_samples, self.sample)
 
     @property
+    def _reply(self) -> Sample | None:
+        """The sample, unless it is a quote, for which no model was asked."""
+        return None if self.sample is None or self.sample.quoted else self.sample
+
+    @property
     def sampled_tokens(self) -> int:
         """Number of tokens that were sampled for this step."""
-        own = 0 if self.sample is None else len(self.sample.token_ids)
+        own = 0 if self._reply is None else len(self._reply.token_ids)
         return own + int(self.notes.get("other_tokens", 0))
 
     @property
     def prompt_tokens(self) -> int:
         """Number of prompt tokens that were read for this step, counted once a request."""
-        own = 0 if self.sample is None else len(self.sample.prompt_ids)
+        own = 0 if self._reply is None else len(self._reply.prompt_ids)
         return own + int(self.notes.get("other_prompt_tokens", 0))
 
     @property
     def replies(self) -> int:
         """Number of replies that a model gave for this step."""
-        return int(self.sample is not None) + int(self.notes.get("other_replies", 0))
+        return int(self._reply is not None) + int(self.notes.get("other_replies", 0))
 
     @property
     def cut_replies(self) -> int:

@@ -1,17 +1,20 @@
-"""``check_algorithm``: tries a credit rule and a loss on small batches, and names their mistakes.
+"""``check_algorithm``: tries an algorithm's parts on small batches, and names their mistakes.
 
 The algorithm's own program plays a few episodes with a scripted model. Their rewards are then set
-by hand, to see what the credit rule makes of them. The loss is called on made-up tensors, and its
-gradient with respect to the log-probs is examined. No network is loaded.
+by hand, to see what the credit rule and the state make of them. The loss is called on made-up
+tensors, and its gradient with respect to the log-probs is examined. No network is loaded.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import tempfile
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -19,9 +22,11 @@ import torch
 from torch import Tensor
 
 from pz_agents._user_code import describe_error
-from pz_agents.algorithms import Algorithm, load_algorithm, name_algorithm, short_name
+from pz_agents.algorithms import Algorithm, Credit, load_algorithm, name_algorithm, short_name
+from pz_agents.algorithms.context import CreditContext, assign_credit, read_sampled_log_probs
 from pz_agents.algorithms.losses import Loss, Tokens, Totals, keep
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.algorithms.state import StateFactory
 from pz_agents.algorithms.user_code import guard_parts
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import AlgorithmError
@@ -29,6 +34,8 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout.episode import Limits
 from pz_agents.rollout.programs import RolloutContext, Task
+from pz_agents.sdk.learning import call_method, save_learner
+from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost
 from pz_agents.types import Trajectory
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError
@@ -36,9 +43,13 @@ from pz_envs.errors import ConfigError
 _ENV = "pz/NumberLine-v0"
 _REPLIES = ("+", "-", "<action>+</action>", "<action>-</action>")
 _GROUPS, _GROUP_SIZE = 6, 4
+_STATE_STEPS = 4
+_USE_STATE = "Keep what changes from step to step in the algorithm's `state`"
 
 _ROWS = ("..xx.xxx...", "...x", ".xxxxx..xxxx", "..xx", "....xxx", ".x..x")
 """The rows of the made-up batch: x is a sampled token. Shorter rows are padded."""
+_IMITATED = ((0, 1), (0, 4), (2, 6), (2, 7), (4, 2))
+"""The row and the position of each imitated token, for a credit rule that gives any."""
 _ADVANTAGES = (1.2, -0.4, -0.8, 0.6, -1.1, 0.5)
 _PER_TOKEN = ("log_probs", "old_log_probs", "advantages", "reference_log_probs", "entropies")
 
@@ -48,11 +59,12 @@ Rewards = Callable[[Trajectory], float | None]
 
 
 def check_algorithm(algorithm: Algorithm | str, options: Mapping[str, Any] | None = None) -> None:
-    """Look for the usual mistakes in an algorithm's credit rule and loss.
+    """Look for the usual mistakes in an algorithm's credit rule, loss and state.
 
     It finds a wrong sign, a loss that depends on the split into micro-batches, a gradient through
-    masked tokens, and values that are not finite. What may be on purpose earns a warning: training
-    on failed episodes, or advantages that differ between two equal calls.
+    masked tokens, values that are not finite, and a state that does not survive ``save`` and
+    ``load``. What may be on purpose earns a warning: training on failed episodes, or a program or a
+    credit rule whose second call differs from its first.
 
     Args:
         algorithm: an ``Algorithm``, or a name that ``load_algorithm`` takes.
@@ -70,10 +82,14 @@ def check_algorithm(algorithm: Algorithm | str, options: Mapping[str, Any] | Non
     values = {**defaults.model_dump(), **(options or {})}
     chosen = parse_settings(type(defaults), values, f"options of {name}")
 
-    checks = {
-        "credit": _check_credit(algorithm, chosen),
-        "loss": _check_loss(partial(algorithm.loss, options=chosen), _make_tokens(chosen)),
-    }
+    rows: list[TrainRow] = []  # the credit rule's, which show what the loss may read
+
+    def check_loss() -> Iterator[str]:
+        yield from _check_loss(partial(algorithm.loss, options=chosen), _make_tokens(chosen, rows))
+
+    checks = {"credit": _check_credit(algorithm, chosen, rows), "loss": check_loss()}
+    if algorithm.state is not None:
+        checks = {"state": _check_state(algorithm, chosen), **checks}
     if critic := algorithm.critic:
 
         def value_loss(tokens: Tokens) -> Loss:
@@ -93,26 +109,69 @@ def check_algorithm(algorithm: Algorithm | str, options: Mapping[str, Any] | Non
         raise AlgorithmError("\n  ".join([f"{name} fails the check:", *problems]))
 
 
-def _check_credit(algorithm: Algorithm, options: Settings) -> Iterator[str]:
-    """Yield the mistakes of the credit rule."""
-    played = _play(algorithm, options)
+def _check_state(algorithm: Algorithm, options: Settings) -> Iterator[str]:
+    """Yield what a state loses between steps, in a few steps with more and more wins."""
+    assert algorithm.state is not None
+    factory = StateFactory(algorithm.state, options)
+    with contextlib.ExitStack() as stack:
+
+        def reload(state: Any) -> Any:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pz-state-")))
+            save_learner(state, folder, factory.name)
+            return stack.enter_context(factory.restore(folder))
+
+        state = reload(factory.blank)
+        for step in range(1, _STATE_STEPS + 1):
+            played = _play(algorithm, options, reload(state), step)
+            episodes = [_set_reward(item, item.attempt < step) for item in played]
+            before = hash_attributes(state)
+            _assign_credit(algorithm, episodes, options, state, step)
+            call_method(state, "learn", episodes, factory.name)
+            learned, state = hash_attributes(state), reload(state)
+            if lost := list_lost(before, learned, state):
+                yield describe_lost(lost)
+                return
+
+
+def _assign_credit(
+    algorithm: Algorithm, episodes: list[Trajectory], options: Settings, state: Any, step: int = 1
+) -> Credit:
+    """Call the credit rule with the scripted model as its policy."""
+    context = CreditContext(step, state, partial(ScriptedModel, _REPLIES), read_sampled_log_probs)
+    return assign_credit(algorithm, episodes, options, context)
+
+
+def _check_credit(algorithm: Algorithm, options: Settings, seen: list[TrainRow]) -> Iterator[str]:
+    """Yield the mistakes of the credit rule, and add rows that it gave to ``seen``."""
+
+    def make_state() -> Any:
+        return algorithm.state and StateFactory(algorithm.state, options).blank
+
+    played = _play(algorithm, options, make_state())
     attempts = [item for item in played if item.kind == "base"]
+    stats: list[Mapping[str, float]] = []
 
     def credit(reward: Rewards) -> Sequence[TrainRow]:
         episodes = [_set_reward(t, reward(t)) if t.kind == "base" else t for t in played]
-        rows = algorithm.credit(episodes, options).rows
+        result = _assign_credit(algorithm, episodes, options, make_state())
+        stats.append(result.stats)
         if algorithm.critic is None:
-            return rows
-        values = [np.zeros(len(row.ids), np.float32) for row in rows]
-        return algorithm.critic.estimate(rows, values, {}, options).rows
+            return result.rows
+        values = [np.zeros(len(row.ids), np.float32) for row in result.rows]
+        return algorithm.critic.estimate(result.rows, values, {}, options).rows
 
     rows = credit(lambda item: item.attempt % 2)
+    seen += rows
     if not rows:
         yield "it gives no rows to train on, although half of each group succeeded"
     if any((row.mask & (row.turns < 0)).any() for row in rows):
         yield "masked tokens: a row's mask is True on tokens that the model did not sample"
-    if _mean_advantages(rows) != _mean_advantages(credit(lambda item: item.attempt % 2)):
-        _warn("credit differs between equal calls; draw from generator(item.env_seed, item.key)")
+    again = credit(lambda item: item.attempt % 2)
+    if _describe_credit(rows, stats[0]) != _describe_credit(again, stats[1]):
+        _warn(
+            "credit differs between equal calls; draw from generator(item.env_seed, item.key). "
+            + _USE_STATE
+        )
 
     # Each episode is once the only success of its group, and once the only failure.
     gains = []
@@ -143,6 +202,23 @@ def _check_credit(algorithm: Algorithm, options: Settings) -> Iterator[str]:
     rows = credit(cases["a failed episode in each group"])
     if any(row.trajectory_id in failed and row.advantages.any() for row in rows):
         _warn("credit trains on episodes that ended with an error; `rewards_of` leaves them out")
+    if _describe_episodes(played) != _describe_episodes(_play(algorithm, options, make_state())):
+        _warn(
+            "the program differs between equal calls; draw from generator(context.seed, "
+            f"task.group_id). {_USE_STATE}"
+        )
+
+
+def _describe_credit(rows: Sequence[TrainRow], stats: Mapping[str, float]) -> str:
+    """Return a text that is the same for equal results of a credit rule."""
+    extra = [{name: values.sum() for name, values in row.extra.items()} for row in rows]
+    return repr((_mean_advantages(rows), extra, stats))
+
+
+def _describe_episodes(episodes: Sequence[Trajectory]) -> str:
+    """Return a text that is the same for equal results of a program."""
+    steps = [(s.action, s.notes, s.prompt_tokens) for item in episodes for s in item.steps]
+    return repr(([(item.key, item.env_seed, item.reward) for item in episodes], steps))
 
 
 def _win_and_lose(attempt: int) -> tuple[Rewards, Rewards]:
@@ -150,7 +226,7 @@ def _win_and_lose(attempt: int) -> tuple[Rewards, Rewards]:
     return lambda item: item.attempt == attempt, lambda item: item.attempt != attempt
 
 
-def _play(algorithm: Algorithm, options: Settings) -> list[Trajectory]:
+def _play(algorithm: Algorithm, options: Settings, state: Any, step: int = 1) -> list[Trajectory]:
     """Return the episodes of the algorithm's program, played by a scripted model."""
     context = RolloutContext(
         agent=ZeroShot(ScriptedModel(_REPLIES)),
@@ -159,6 +235,8 @@ def _play(algorithm: Algorithm, options: Settings) -> list[Trajectory]:
         seed=0,
         group_size=_GROUP_SIZE,
         options=options,
+        step=step,
+        state=state,
     )
     tasks = [Task(_ENV, seed, f"check/{seed}") for seed in range(_GROUPS)]
     disabled = logging.root.manager.disable
@@ -297,8 +375,8 @@ def _check_signs(loss: LossFunction, tokens: Tokens) -> Iterator[str]:
         yield "wrong sign: the entropy term lowers the entropy"
 
 
-def _make_tokens(options: Settings) -> Tokens:
-    """Return a batch as the learner builds it for these options, a little off-policy."""
+def _make_tokens(options: Settings, rows: Sequence[TrainRow] = ()) -> Tokens:
+    """Return a batch as the learner builds it for these options and rows, a little off-policy."""
     width = max(map(len, _ROWS))
     mask = torch.tensor([[token == "x" for token in row.ljust(width)] for row in _ROWS])
     generator = torch.Generator().manual_seed(0)
@@ -308,8 +386,12 @@ def _make_tokens(options: Settings) -> Tokens:
 
     log_probs = draw(-3.0, -0.5)
     old = log_probs + draw(-0.4, 0.4)
+    imitated = torch.zeros_like(mask)
+    if any(row.imitated is not None for row in rows):
+        imitated[tuple(zip(*_IMITATED, strict=True))] = True
+    names = dict.fromkeys(name for row in rows for name in row.extra)
     return Tokens(
-        log_probs=log_probs,
+        log_probs=log_probs.masked_fill(imitated, -1.5),
         old_log_probs=old,
         advantages=keep(torch.tensor(_ADVANTAGES)[:, None].expand(mask.shape), mask),
         mask=mask,
@@ -318,7 +400,21 @@ def _make_tokens(options: Settings) -> Tokens:
         groups=torch.tensor([0, 0, 0, 1, 1, 1]),
         entropies=draw(0.5, 2.0) if getattr(options, "entropy_coef", 0) else None,
         rollout_log_probs=old,
+        extra={name: _copy_values(rows, name, mask) for name in names},
+        imitated=imitated,
+        imitated_totals=Totals(float(imitated.sum()), float(imitated.any(-1).sum()), 16.0),
     )
+
+
+def _copy_values(rows: Sequence[TrainRow], name: str, mask: Tensor) -> Tensor:
+    """Return [B, T] values that the rows have under ``name`` in ``extra``, on ``mask``."""
+    values = np.concatenate([row.extra[name][row.mask] for row in rows if name in row.extra])
+    return keep(torch.from_numpy(np.resize(values, mask.shape)).float(), mask)
+
+
+def _mark_trained(tokens: Tokens) -> Tensor:
+    """Return [B, T] True on the tokens that may get a gradient."""
+    return tokens.mask if tokens.imitated is None else tokens.mask | tokens.imitated
 
 
 def _map_tensors(tokens: Tokens, change: Callable[[Tensor], Tensor]) -> dict[str, Any]:
@@ -332,9 +428,8 @@ def _fill_masked(tokens: Tokens) -> Tokens:
     generator = torch.Generator().manual_seed(1)
 
     def fill(tensor: Tensor) -> Tensor:
-        return torch.where(
-            tokens.mask, tensor, -0.5 - torch.rand(tensor.shape, generator=generator)
-        )
+        junk = -0.5 - torch.rand(tensor.shape, generator=generator)
+        return torch.where(_mark_trained(tokens), tensor, junk)
 
     return replace(tokens, **_map_tensors(tokens, fill))
 
@@ -344,7 +439,10 @@ def _select(tokens: Tokens, rows: list[int]) -> Tokens:
     width = max(len(_ROWS[row]) for row in rows)
     tensors = _map_tensors(tokens, lambda tensor: tensor[rows, :width])
     groups = None if tokens.groups is None else tokens.groups[rows]
-    return replace(tokens, **tensors, mask=tokens.mask[rows, :width], groups=groups)
+    imitated = None if tokens.imitated is None else tokens.imitated[rows, :width]
+    extra = {name: values[rows, :width] for name, values in tokens.extra.items()}
+    mask = tokens.mask[rows, :width]
+    return replace(tokens, **tensors, mask=mask, groups=groups, imitated=imitated, extra=extra)
 
 
 def _differentiate(loss: LossFunction, tokens: Tokens) -> _Result:
@@ -354,8 +452,9 @@ def _differentiate(loss: LossFunction, tokens: Tokens) -> _Result:
     with torch.enable_grad():
         value, stats = loss(tokens)
         gradients = torch.autograd.grad(value, inputs, materialize_grads=True)
-    leaks = any(gradient[~tokens.mask].nan_to_num().any() for gradient in gradients)
-    gradient, entropy_gradient = (keep(gradient, tokens.mask) for gradient in gradients)
+    trained = _mark_trained(tokens)
+    leaks = any(gradient[~trained].nan_to_num().any() for gradient in gradients)
+    gradient, entropy_gradient = (keep(gradient, trained) for gradient in gradients)
     stats = {key: stat.detach() for key, stat in stats.items()}
     return _Result(value.detach(), stats, gradient, entropy_gradient, leaks)
 

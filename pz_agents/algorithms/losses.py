@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal, NamedTuple
 
@@ -84,6 +84,10 @@ class Tokens:
     entropies: [B, T] of what each token was sampled from, with gradient; where asked for.
     rollout_log_probs: [B, T] as the sampler reported them; None: they are ``old_log_probs``.
     divergences: [B, T] the exact KL to a teacher, with gradient; None where no row has a teacher.
+    extra: [B, T] the values of ``rows_of(extra=...)`` by name; 0 in a row that has none.
+    imitated: [B, T] True on the tokens of ``rows_of(imitate=...)``. They are off ``mask``, and have
+        ``log_probs`` but no advantage and no ratio.
+    imitated_totals: those tokens of the whole optimizer batch; ``totals`` leaves them out.
     """
 
     log_probs: Tensor
@@ -96,6 +100,9 @@ class Tokens:
     entropies: Tensor | None = None
     rollout_log_probs: Tensor | None = None
     divergences: Tensor | None = None
+    extra: Mapping[str, Tensor] = field(default_factory=dict)
+    imitated: Tensor | None = None
+    imitated_totals: Totals = Totals(0.0, 0.0)  # noqa: RUF009  (a tuple)
 
 
 class Loss(NamedTuple):
@@ -261,6 +268,12 @@ def aggregate(values: Tensor, mask: Tensor, how: Aggregation, totals: Totals) ->
     if how == "seq_mean_token_sum":
         return kept.sum() / sequences
     return kept.sum() / (sequences * totals.length)
+
+
+def imitation_loss(tokens: Tokens) -> Tensor:
+    """Return this micro-batch's share of the mean of -log_prob over all imitated tokens."""
+    imitated = torch.zeros_like(tokens.mask) if tokens.imitated is None else tokens.imitated
+    return aggregate(-tokens.log_probs, imitated, "token_mean", tokens.imitated_totals)
 
 
 def ratio_stats(

@@ -3,13 +3,14 @@
 Consecutive samples of a trajectory share one row as long as each prompt begins with exactly the
 ids that came before it (integer comparison, nothing is decoded); otherwise a new row begins. The
 mask is True on sampled tokens and nowhere else; where only the turns from some turn on are to be
-trained, it is those turns' tokens alone.
+trained, it is those turns' tokens alone. A quoted reply counts as sampled, unless it is imitated.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal, get_args
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -17,7 +18,16 @@ from numpy.typing import ArrayLike, NDArray
 from pz_agents.algorithms.credit import Advantages
 from pz_agents.errors import AlgorithmError
 from pz_agents.models._choices import Choices
-from pz_agents.types import Ids, LogProbs, Sample, Trajectory
+from pz_agents.types import Ids, LogProbs, Sample, Trajectory, shared_length
+
+Imitated = Literal["quotes", "observations"]
+
+TurnValues = float | ArrayLike | Sequence[ArrayLike]
+"""One number for an episode; or for each turn a number, or an array [N] of its replies' tokens."""
+
+
+class TurnValuesError(AlgorithmError, ValueError):
+    """Values do not fit the turns of their episode."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -33,6 +43,9 @@ class TrainRow:
         not listed was sampled from the whole vocabulary.
     choices: for each trained reply that was chosen whole, its position and all replies on offer.
     token_masks: by position, the tokens that a grammar allowed there; see ``Sample.masks``.
+    extra: the credit rule's own values by name, which the loss gets as ``Tokens.extra``.
+    imitated: True on tokens off the mask that are trained too; see ``Tokens``. None: there is none.
+    quoted: True on the tokens of quoted replies, which have no log-probs. None: there is none.
     """
 
     ids: Ids
@@ -47,6 +60,9 @@ class TrainRow:
     allowed: NDArray[np.int32] = field(default_factory=lambda: np.empty((0, 2), np.int32))
     choices: tuple[tuple[int, Choices], ...] = ()
     token_masks: Mapping[int, bytes] = field(default_factory=dict, kw_only=True)
+    extra: Mapping[str, NDArray[np.float32]] = field(default_factory=dict, kw_only=True)
+    imitated: NDArray[np.bool_] | None = field(default=None, kw_only=True)
+    quoted: NDArray[np.bool_] | None = field(default=None, kw_only=True)
 
     @property
     def prompt_length(self) -> int:
@@ -102,24 +118,52 @@ def _plain_advantages(trajectories: Sequence[Trajectory], numbers: ArrayLike) ->
 
 
 def rows_of(
-    trajectory: Trajectory, advantage: float | NDArray[np.float64], first_turn: int = 0
+    trajectory: Trajectory,
+    advantage: TurnValues,
+    first_turn: int = 0,
+    *,
+    extra: Mapping[str, TurnValues] | None = None,
+    imitate: Imitated | Collection[Imitated] = (),
 ) -> list[TrainRow]:
-    """Return the rows of one trajectory, every trained token of a turn with the same advantage.
+    """Return the rows of one trajectory with T turns.
 
     Samples without tokens, and steps without a sample, are passed over.
 
     Args:
         trajectory: a finished episode.
-        advantage: of all its tokens, or [T] of the tokens of each turn.
+        advantage: one number for all its tokens, or T numbers for the tokens of each turn, or T
+            arrays with a number for each token of that turn's replies.
         first_turn: earlier turns are context only; a row of nothing else is left out.
+        extra: values for the loss by name, each in one of the forms of ``advantage``.
+        imitate: what is trained without having been sampled, under ``Tokens.imitated``.
+            ``"quotes"`` are the replies of ``agent.quote``, which then get no advantage.
+            ``"observations"`` are the tokens that each prompt but the first adds to the turn before
+            it. These include the chat template's marks and any list of commands.
 
     Raises:
+        AlgorithmError: ``imitate`` is unknown, or arrays do not fit the turns.
         ValueError: a sample has an empty prompt, or not one log-prob a token.
     """
+    kinds = {imitate} if isinstance(imitate, str) else set(imitate)
+    if not kinds <= set(get_args(Imitated)):
+        raise AlgorithmError(f'imitate={imitate!r:.80}: allowed are "quotes" and "observations"')
     earned = _rewards_by_sample(trajectory)
-    chains = _chains(trajectory)
-    rows = (_row(trajectory, chain, advantage, first_turn, earned) for chain in chains)
-    return [row for row in rows if row.mask.any()]
+    advantages = _split_by_sample(trajectory, advantage, "advantage")
+    extras = {name: _split_by_sample(trajectory, v, name) for name, v in (extra or {}).items()}
+    rows: list[TrainRow] = []
+    before = None
+    for chain in _chains(trajectory):
+        row = _row(trajectory, chain, advantages, first_turn, earned)
+        if extras:
+            row = replace(row, extra={name: _spread(chain, v) for name, v in extras.items()})
+        if "quotes" in kinds and row.quoted is not None:
+            row = _imitate(row, row.quoted & row.mask)
+        if "observations" in kinds:
+            row = _imitate(row, _mark_observations(chain, before, first_turn))
+        before = row.ids
+        if row.mask.any() or row.imitated is not None:
+            rows.append(row)
+    return rows
 
 
 def shared_turns(first: Trajectory, second: Trajectory) -> int:
@@ -139,8 +183,9 @@ def shared_turns(first: Trajectory, second: Trajectory) -> int:
 
 
 def episode_shares(rows: Sequence[TrainRow]) -> NDArray[np.float64]:
-    """Return each row's share [N] of the trained tokens of its episode."""
-    counts = np.array([row.mask.sum() for row in rows], np.float64)
+    """Return each row's share [N] of the trained tokens of its episode, imitated ones aside."""
+    masks = [row.mask if row.imitated is None else row.mask & ~row.imitated for row in rows]
+    counts = np.array([mask.sum() for mask in masks], np.float64)
     episodes = np.unique([row.trajectory_id for row in rows], return_inverse=True)[1]
     shares: NDArray[np.float64] = counts / np.bincount(episodes, counts)[episodes].clip(min=1)
     return shares
@@ -172,10 +217,76 @@ def _chains(trajectory: Trajectory) -> Iterator[list[tuple[int, Sample]]]:
         yield chain
 
 
+_BySample = Mapping[tuple[int, Sample], NDArray[np.float64]]
+"""For each sample with its turn: one number, or one for each of its tokens."""
+
+
+def _split_by_sample(trajectory: Trajectory, values: TurnValues, name: str) -> _BySample:
+    """Return what ``values`` give each sample."""
+    steps = trajectory.steps
+    try:
+        is_listed = isinstance(values, list | tuple) and len(values) == len(steps)
+        turns: Any = values if is_listed else np.asarray(values, np.float64)
+        if not is_listed and turns.ndim < 2:
+            turns = np.broadcast_to(turns, len(steps))
+        split = {}
+        for turn, (step, value) in enumerate(zip(steps, turns, strict=True)):
+            counts = [len(sample.token_ids) for sample in step.samples]
+            tokens = np.asarray(value, np.float64)
+            start = 0
+            if tokens.ndim and counts and tokens.shape != (sum(counts),):
+                raise ValueError(f"turn {turn} has {sum(counts)} tokens, and {tokens.size} values")
+            for sample, count in zip(step.samples, counts, strict=True):
+                split[turn, sample] = tokens[start : start + count] if tokens.ndim else tokens
+                start += count
+    except ValueError as error:
+        raise TurnValuesError(
+            f"`{name}` of episode {trajectory.key} must be a number, or a number or an array for "
+            f"each of its {len(steps)} turns: {error}"
+        ) from None
+    return split
+
+
+def _spread(chain: Sequence[tuple[int, Sample]], values: _BySample) -> NDArray[np.float32]:
+    """Return ``values`` on the tokens [L] of a row's samples, and 0 elsewhere."""
+    last = chain[-1][1]
+    spread = np.zeros(len(last.prompt_ids) + len(last.token_ids), np.float32)
+    for turn, sample in chain:
+        start = len(sample.prompt_ids)
+        spread[start : start + len(sample.token_ids)] = values[turn, sample]
+    return spread
+
+
+def _mark_observations(
+    chain: Sequence[tuple[int, Sample]], before: Ids | None, first_turn: int
+) -> NDArray[np.bool_]:
+    """Return [L] where a row's prompts add to the turn before; ``before`` is the last row."""
+    first, last = chain[0][1], chain[-1][1]
+    marked = np.zeros(len(last.prompt_ids) + len(last.token_ids), np.bool_)
+    known = len(first.prompt_ids) if before is None else shared_length(before, first.prompt_ids)
+    for turn, sample in chain:
+        marked[max(known, 1) : len(sample.prompt_ids)] = turn > first_turn
+        known = len(sample.prompt_ids) + len(sample.token_ids)
+    return marked
+
+
+def _imitate(row: TrainRow, tokens: NDArray[np.bool_]) -> TrainRow:
+    """Return ``row`` with ``tokens`` [L] among the imitated ones, and off its mask."""
+    if not tokens.any():
+        return row
+    mask = row.mask & ~tokens
+    return replace(
+        row,
+        mask=mask,
+        advantages=np.where(mask, row.advantages, np.float32(0)),
+        imitated=tokens if row.imitated is None else row.imitated | tokens,
+    )
+
+
 def _row(
     trajectory: Trajectory,
     chain: list[tuple[int, Sample]],
-    advantage: float | NDArray[np.float64],
+    advantages: _BySample,
     first_turn: int,
     earned: Mapping[tuple[int, Sample], float],
 ) -> TrainRow:
@@ -186,7 +297,7 @@ def _row(
     versions = np.full(len(ids), -1, np.int32)
     turns = np.full(len(ids), -1, np.int32)
     rewards = np.zeros(len(ids), np.float32)
-    advantages = np.broadcast_to(advantage, len(trajectory.steps))
+    quoted = np.zeros(len(ids), np.bool_)
     for turn, sample in chain:
         start = len(sample.prompt_ids)
         sampled = slice(start, start + len(sample.token_ids))
@@ -194,6 +305,7 @@ def _row(
         log_probs[sampled] = sample.log_probs
         versions[sampled] = sample.version
         turns[sampled] = turn
+        quoted[sampled] = sample.quoted
         rewards[sampled.stop - 1] = earned.get((turn, sample), 0.0)
     return TrainRow(
         ids=ids,
@@ -201,7 +313,7 @@ def _row(
         log_probs=log_probs,
         versions=versions,
         turns=turns,
-        advantages=np.where(mask, advantages[turns], 0.0).astype(np.float32),
+        advantages=np.where(mask, _spread(chain, advantages), np.float32(0)),
         trajectory_id=trajectory.key,
         group_id=trajectory.group_id,
         rewards=rewards,
@@ -216,6 +328,7 @@ def _row(
             for _, sample in chain
             for position, token_mask in enumerate(sample.masks, start=len(sample.prompt_ids))
         },
+        quoted=quoted if quoted.any() else None,
     )
 
 

@@ -87,8 +87,13 @@ class Demonstrator:
             elif is_own:
                 actions.append(self._agent._label(turn, next(said), command))
             else:
-                actions.append(self._agent.quote(turn, command))
+                actions.append(self._demonstrate(turn, command))
         return actions
+
+    def _demonstrate(self, turn: Turn, command: str) -> Action:
+        """Return the quoted command as a sample, since a run of SFT measures no other tokens."""
+        action = self._agent.quote(turn, command)
+        return replace(action, sample=action.sample and replace(action.sample, quoted=False))
 
     def _plan(self, turn: Turn) -> tuple[str | None, bool]:
         """Return the expert's command, if it is needed and known, and whether the model plays."""

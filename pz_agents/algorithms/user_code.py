@@ -16,6 +16,7 @@ import numpy as np
 
 from pz_agents._legacy.sampled_divergence import keep_sampled_divergence
 from pz_agents._user_code import is_pz_module, is_pz_object
+from pz_agents.algorithms.context import CreditContext, takes_context
 from pz_agents.algorithms.parts import Algorithm, Credit
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.config import Settings
@@ -84,10 +85,18 @@ def guard_parts(algorithm: Algorithm, name: str) -> Algorithm:
             "subclass of pz_agents.config.Settings, e.g. defaults=Options()"
         )
     _check_call(name, "program(context, tasks)", algorithm.program, None, None)
-    _check_call(name, "credit(trajectories, options)", algorithm.credit, None, None)
+    call_credit: Callable[..., Credit] = _call_credit
+    if callable(algorithm.credit) and takes_context(algorithm.credit):
+        call_credit = _call_credit_in_context
+    arguments = [None] * (2 if call_credit is _call_credit else 3)
+    _check_call(name, "credit(trajectories, options)", algorithm.credit, *arguments)
     _check_call(name, "loss(tokens, options)", algorithm.loss, None, options=None)
+    state: object = algorithm.state
+    if not (state is None or callable(state)):
+        kind = type(state).__name__
+        raise ConfigError(f"{name}: `state` must be a class, not an object: state={kind}")
     return algorithm._replace(
-        credit=functools.partial(_call_credit, name, algorithm.credit),
+        credit=functools.partial(call_credit, name, algorithm.credit),
         loss=functools.partial(_call_loss, name, algorithm.loss),
     )
 
@@ -102,8 +111,23 @@ def _check_call(name: str, form: str, part: Any, *args: Any, **kwargs: Any) -> N
 def _call_credit(
     name: str, credit: Callable[..., Any], trajectories: Sequence[Trajectory], options: Any
 ) -> Credit:
-    """Call a credit rule; its stats get the counts of groups where it gives none."""
-    result = credit(trajectories, options)
+    return _read_credit(name, credit, trajectories, credit(trajectories, options))
+
+
+def _call_credit_in_context(
+    name: str,
+    credit: Callable[..., Any],
+    trajectories: Sequence[Trajectory],
+    options: Any,
+    context: CreditContext,
+) -> Credit:
+    return _read_credit(name, credit, trajectories, credit(trajectories, options, context))
+
+
+def _read_credit(
+    name: str, credit: Callable[..., Any], trajectories: Sequence[Trajectory], result: Any
+) -> Credit:
+    """Check a credit rule's result; its stats get the counts of groups where it gives none."""
     if not (_is_result(result) and isinstance(result[0], Iterable)):
         raise AlgorithmError(f"{name}: credit must return Credit(rows, stats); got {result!r:.80}")
     rows = list(result[0])
@@ -118,6 +142,7 @@ def _call_credit(
                 f"{name}: credit gave episode {row.trajectory_id} an advantage that is not finite. "
                 "Failed episodes have the reward NaN, and equal rewards have the deviation 0"
             )
+        _check_token_values(name, row)
     stats = {
         "groups": float(len({item.group_id for item in trajectories if item.status != "failed"})),
         "usable_groups": float(len({row.group_id for row in rows})),
@@ -130,6 +155,21 @@ def _call_credit(
                 f"{name}: credit's stat `{key}` must be one number; got {value!r:.80}"
             ) from None
     return Credit(rows, stats)
+
+
+def _check_token_values(name: str, row: TrainRow) -> None:
+    """Raise an ``AlgorithmError`` unless a row's ``extra`` and ``imitated`` fit its tokens."""
+    arrays: dict[str, object] = {f"extra[{key!r}]": values for key, values in row.extra.items()}
+    if row.imitated is not None:
+        arrays["imitated"] = row.imitated
+    for key, values in arrays.items():
+        if not isinstance(values, np.ndarray) or values.shape != row.ids.shape:
+            raise AlgorithmError(
+                f"{name}: a row's `{key}` must be an array of its {len(row.ids)} tokens; got "
+                f"{values!r:.80}"
+            )
+    if row.imitated is not None and (row.imitated[0] or (row.imitated & row.mask).any()):
+        raise AlgorithmError(f"{name}: a row's `imitated` overlaps its `mask` or first token")
 
 
 def _call_loss(name: str, loss: Callable[..., Any], tokens: Tokens, options: Any) -> Loss:

@@ -13,7 +13,7 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -147,6 +147,7 @@ class Fleet:
         version: int,
         step: int,
         sender: Sender | None = None,
+        state: Mapping[str, bytes] | None = None,
     ) -> None:
         """Let what is begun from now on be played with new weights.
 
@@ -159,8 +160,9 @@ class Fleet:
             version: of the weights.
             step: steps done by them.
             sender: broadcasts them to the engines; None: they get files.
+            state: see ``Weights``; each share takes it along.
         """
-        weights = Weights(save, version, step)
+        weights = Weights(save, version, step, state=state)
         if self._weights is not None and self._weights.version == version:
             weights.files = self._weights.files
         self._failure = None
@@ -295,6 +297,7 @@ class Fleet:
                 list(share.tasks),
                 weights.version,
                 weights.files if fresh else None,
+                *([] if weights.state is None else [dict(weights.state)]),
                 timeout=self._settings.worker_seconds,
             )
             worker.sent = weights.version

@@ -73,12 +73,14 @@ class Weights:
     version: of the weights.
     step: steps done by them.
     files: what ``save`` writes, stored in the runtime once somebody needs it.
+    state: the files of what the run has learned beside them; None: it has none.
     """
 
     save: Callable[[Path], None]
     version: int
     step: int
     files: Any = None
+    state: Mapping[str, bytes] | None = None
 
     def pack(self, runtime: Runtime) -> Any:
         """Return ``files``, storing them first where that was not done."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pz_agents.models.remote import ModelHost, SharedModel, limit_threads
@@ -46,7 +46,12 @@ class Worker:
             self.model = self._host.model
 
     def play(
-        self, batch: int, tasks: list[Any], version: int, weights: bytes | None
+        self,
+        batch: int,
+        tasks: list[Any],
+        version: int,
+        weights: bytes | None,
+        state: Mapping[str, bytes] | None = None,
     ) -> list[bytes]:
         """Play tasks of a batch and return the encoded episodes.
 
@@ -55,10 +60,13 @@ class Worker:
             tasks: what ``Fleet.request`` was given, or a part of it.
             version: of the weights to play with.
             weights: their files; None: they are here already, or an engine's business.
+            state: the files of what the run has learned beside the weights.
 
         Raises:
             LostError: the weights that are here are older.
         """
+        if state is not None:
+            self.load_state(state)
         if self._host is None:
             self.model.wanted = version
             return [encode(episode) for episode in self.play_tasks(batch, tasks)]
@@ -67,6 +75,10 @@ class Worker:
                 self._host.load(weights, version)
             self._host.require(version)
             return [encode(episode) for episode in self.play_tasks(batch, tasks)]
+
+    def load_state(self, files: Mapping[str, bytes]) -> None:
+        """Take up the state that the next tasks are played with."""
+        raise NotImplementedError
 
     def play_tasks(self, batch: int, tasks: list[Any]) -> Sequence[Trajectory]:
         """Return the episodes of ``tasks``, in order."""

@@ -42,7 +42,7 @@ def check(
         typer.Option("--set", metavar="options.KEY=VALUE", help="An option to check it with."),
     ] = [],  # noqa: B006  (typer reads it, nobody changes it)
 ) -> None:
-    """Check algorithms for wrong signs, masking, micro-batch splits and non-finite values.
+    """Check algorithms for wrong signs, masking, micro-batch splits, non-finite values and state.
 
     Exit status 1: one broke a rule.
     """

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import numbers
 import shutil
 import sys
 import tempfile
@@ -28,7 +27,6 @@ import pydantic
 from pz_agents._user_code import is_pz_module
 from pz_agents.cluster.registrations import name_registrations, register_games
 from pz_agents.errors import AgentError
-from pz_agents.sdk.round_trip import hash_attributes, list_lost
 from pz_agents.models import load_model
 from pz_agents.policy_records.trained_tasks import episode_key
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes, store
@@ -38,8 +36,10 @@ from pz_agents.rollout.evaluate import play_held_out, summarize
 from pz_agents.runtime import open_runtime
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent, Learner
+from pz_agents.sdk.learning import call_method, read_stats, save_learner
 from pz_agents.sdk.loading import load_object
 from pz_agents.sdk.object_names import name_of
+from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost, list_names
 from pz_agents.sdk.sharing import SHARED, SharingWatch
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, write_json
@@ -64,10 +64,6 @@ _SEEDS = 2**30
 _MOST_SET_ASIDE = 0.2
 _TEST_SECONDS = 7 * 24 * 3600.0
 """Test episodes have no time limit of their own, but a call to another process needs one."""
-_LOST = (
-    "`learn` changed %s, which `save` and `load` do not restore. Every step and episode gets a new "
-    "object, so that change is lost"
-)
 
 _logger = logging.getLogger(__name__)
 
@@ -204,18 +200,13 @@ class LearnTrainer(Trainer):
             self._learner.restore(self._state.folder, training=True) as agent,
         ):
             before = hash_attributes(agent) if is_checked else {}
-            told = self._learner.call(agent, "learn", whole)
+            stats = call_method(agent, "learn", whole, self._learner.name)
             self._state = _State(self._save(agent), episodes, env_steps)
             learned = hash_attributes(agent) if is_checked else {}
         if learned != before:
             self._check_round_trip(before, learned)
         self._sample.add(step, self._played, ())
-        for name, value in told.items() if isinstance(told, Mapping) else ():
-            if getattr(value, "shape", None) in ((), (1,)):  # a tensor or an array
-                value = value.item()
-            if isinstance(value, numbers.Real):
-                metrics[f"agent/{name}"] = float(value)
-        return metrics
+        return metrics | read_stats(stats, "agent")
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play the validation tasks, the same ones every time."""
@@ -249,7 +240,7 @@ class LearnTrainer(Trainer):
         if self._shares_memory:
             caveats.append("The agent's copies share a memory: one test episode can teach another.")
         if self._lost:
-            caveats.append(f"`save` and `load` lose {_list_names(self._lost)}.")
+            caveats.append(f"`save` and `load` lose {list_names(self._lost)}.")
         return caveats
 
     def save(self, folder: Path) -> None:
@@ -298,7 +289,7 @@ class LearnTrainer(Trainer):
             lost = set(list_lost(before, learned, loaded)) - self._lost
         if lost:
             self._lost |= lost
-            _logger.warning("%s", _LOST % _list_names(lost))
+            _logger.warning("%s", describe_lost(lost))
 
     def _play_tests(self, state: Path, numbers: Sequence[int]) -> list[Trajectory]:
         settings = self.settings
@@ -324,9 +315,7 @@ class LearnTrainer(Trainer):
 
     def _save(self, agent: Any) -> Path:
         folder = Path(tempfile.mkdtemp(dir=self._states.name))
-        self._learner.call(agent, "save", folder)
-        if any(folder.rglob(checkpoint.MANIFEST)):
-            raise AgentError(f"save() wrote {checkpoint.MANIFEST}, a name that checkpoints reserve")
+        save_learner(agent, folder, self._learner.name)
         return folder
 
     def _copy(self, run: Path) -> Path:
@@ -359,10 +348,6 @@ def _play_options(settings: LearnSettings) -> dict[str, Any]:
     turns = settings.max_turns
     limits = Limits(turns=turns, invalid_streak=turns, repeats=turns)
     return {"limits": limits, "seed": settings.seed, "concurrency": settings.concurrency}
-
-
-def _list_names(names: Iterable[str]) -> str:
-    return ", ".join(f"`{name}`" for name in sorted(names))
 
 
 def _load_learner(settings: Mapping[str, Any]) -> Learner:

@@ -11,8 +11,6 @@ what they share is computed once.
 from __future__ import annotations
 
 import copy
-import io
-import json
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
@@ -43,16 +41,23 @@ from pz_agents.algorithms.rows import TrainRow, _allowed_table, episode_shares, 
 from pz_agents.algorithms.targets import TaughtRow
 from pz_agents.learner.batching import Indices, Step
 from pz_agents.learner.devices import autocast_type, learning_device
-from pz_agents.learner.divergence import Divergences, pack_targets, unpack_targets
+from pz_agents.learner.divergence import Divergences
 from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, warn_of_gap
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.memory import advice, longest_row
+from pz_agents.learner.packing import FIELDS, MARKS, pack_rows, split_array, unpack_rows
 from pz_agents.learner.shared_prefixes import trie_batches, trie_pays, trie_shares, trie_size
+from pz_agents.learner.unsampled import (
+    MixedTotals,
+    complete_rows,
+    mark_imitated,
+    mark_unsampled,
+    split_totals,
+)
 from pz_agents.learner.updater import Updater, freeze_below
 from pz_agents.learner.whole_choice import count_nodes, whole_log_probs
 from pz_agents.models._cpu import MOST_ROUNDED_WEIGHTS, rounding_gap
 from pz_agents.models._cpu.packed import packs
-from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.models._trie_scores import EXACT, Arithmetic, text_states
 from pz_agents.models.network.architecture import (
     head_is_plain,
@@ -68,10 +73,6 @@ from pz_agents.types import _UNSCORED, Trajectory
 
 if TYPE_CHECKING:
     from pz_agents.learner.sharding import Shards
-
-
-_FIELDS = {"ids": np.int32, "mask": np.bool_, "log_probs": np.float32, "advantages": np.float32}
-"""What networks and losses need of a row."""
 
 
 LossFunction = Callable[..., Loss]
@@ -123,6 +124,16 @@ class MicroBatch:
         """[B, L] True where the next token was sampled: the only shift there is."""
         return torch.nn.functional.pad(self.mask[:, 1:], (0, 1))
 
+    def stack(self, read: Callable[[TrainRow], NDArray[Any]]) -> Tensor:
+        """Return [B, L] an array of each row."""
+        return side_by_side([read(row) for row in self.rows]).to(self.ids.device)
+
+    @property
+    def extra(self) -> dict[str, Tensor]:
+        """[B, L] the credit rule's own values by name."""
+        device, names = self.ids.device, self.rows[0].extra if self.rows else ()
+        return {n: side_by_side([row.extra[n] for row in self.rows]).to(device) for n in names}
+
     @property
     def token_masks(self) -> list[bytes | None]:
         """[N] the token mask of each sampled token; empty where no row has any."""
@@ -163,52 +174,6 @@ def micro_batch(
         allowed=None if allowed is None else torch.from_numpy(allowed).to(device),
         rows=chosen,
     )
-
-
-def pack_rows(rows: Sequence[TrainRow], **arrays: Any) -> bytes:
-    """Return what networks and losses need of rows, and further arrays, for another process."""
-    for name, kind in _FIELDS.items():
-        arrays[name] = np.concatenate([np.empty(0, kind), *(getattr(row, name) for row in rows)])
-    arrays["allowed"] = np.concatenate([np.empty((0, 2), np.int32), *(row.allowed for row in rows)])
-    arrays["allowed_lengths"] = [len(row.allowed) for row in rows]
-    arrays["choices"] = np.bytes_(json.dumps([row.choices for row in rows]))
-    masks = write_masks(mask for row in rows for mask in row.token_masks.values())
-    arrays["token_masks"] = np.bytes_(json.dumps([masks, [[*row.token_masks] for row in rows]]))
-    arrays |= pack_targets(rows)
-    buffer = io.BytesIO()
-    np.savez(buffer, lengths=[len(row.ids) for row in rows], **arrays)
-    return buffer.getvalue()
-
-
-def unpack_rows(packed: bytes) -> tuple[list[TrainRow], dict[str, NDArray[Any]]]:
-    """Return the rows and the further arrays; what ``pack_rows`` left out of a row is empty."""
-    with np.load(io.BytesIO(packed)) as file:
-        arrays = dict(file)
-    lengths, nothing = arrays.pop("lengths"), np.empty(0, np.int32)
-    columns = [_split(arrays.pop(name), lengths) for name in _FIELDS]
-    columns.append(_split(arrays.pop("allowed"), arrays.pop("allowed_lengths")))
-    choices = [
-        tuple((start, tuple(map(tuple, replies))) for start, replies in turns)
-        for turns in json.loads(arrays.pop("choices").item())
-    ]
-    rows = [
-        TrainRow(
-            ids, mask, log_probs, nothing, nothing, advantages, "", "", allowed=pairs, choices=turns
-        )
-        for ids, mask, log_probs, advantages, pairs, turns in zip(*columns, choices, strict=True)
-    ]
-    written, positions = json.loads(arrays.pop("token_masks").item())
-    masks = iter(read_masks(written))
-    rows = [
-        replace(row, token_masks={position: next(masks) for position in masked})
-        for row, masked in zip(rows, positions, strict=True)
-    ]
-    return unpack_targets(rows, arrays), arrays
-
-
-def _split(values: NDArray[Any], lengths: NDArray[Any]) -> list[NDArray[Any]]:
-    """Return the arrays of these ``lengths`` that lie in ``values`` one after another."""
-    return np.split(values, np.cumsum(lengths)[:-1]) if len(lengths) else []
 
 
 def log_probs_of(
@@ -381,7 +346,9 @@ class RowUpdater(Updater):
             masks = [rows[number].mask for number in part.tolist()]
             tokens, sequences = sum(int(mask.sum()) for mask in masks), sum(map(np.any, masks))
             count = sequences if shares is None else shares[part].sum()
-            sums.append(Totals(float(tokens), float(count), length))
+            totals = Totals(float(tokens), float(count), length)
+            chosen = [rows[number] for number in part.tolist()]
+            sums.append(split_totals(totals, chosen, by_episode=shares is not None))
         return sums
 
     def length(self, row: TrainRow) -> int:
@@ -438,8 +405,10 @@ class RowUpdater(Updater):
         end = tokens
         while True:
             choices = tuple(turn for turn in row.choices if turn[0] < end)
-            arrays = {name: getattr(row, name)[:end] for name in _FIELDS}
-            row = replace(row, **arrays, choices=choices)
+            names = [name for name in (*FIELDS, *MARKS) if getattr(row, name) is not None]
+            arrays = {name: getattr(row, name)[:end] for name in names}
+            extra = {name: values[:end] for name, values in row.extra.items()}
+            row = replace(row, **arrays, extra=extra, choices=choices)
             if self.length(row) <= tokens:
                 return row
             end = choices[-1][0]
@@ -458,7 +427,7 @@ class RowUpdater(Updater):
     def unpack(self, packed: bytes) -> StepRows:
         """Return the step that ``pack`` was given, prepared."""
         rows, arrays = unpack_rows(packed)
-        minibatches = _split(arrays.pop("order"), arrays.pop("counts"))
+        minibatches = split_array(arrays.pop("order"), arrays.pop("counts"))
         shares = arrays.pop("shares", None)
         step = StepRows(
             rows=rows,
@@ -476,14 +445,16 @@ class RowUpdater(Updater):
         return step
 
     @torch.no_grad()
-    def per_token(self, rows: Sequence[TrainRow]) -> list[NDArray[np.float32]]:
-        """Return ``measure`` [L] of each row; a rank leaves the rows of other ranks empty."""
+    def per_token(
+        self, rows: Sequence[TrainRow], measure: str = "measure"
+    ) -> list[NDArray[np.float32]]:
+        """Return [L] the method ``measure`` of each row; a rank leaves other ranks' rows empty."""
         if self.team is not None:
-            return self.team.per_token(self, rows)
+            return self.team.per_token(self, rows, measure)
         measured = [np.empty(0, np.float32)] * len(rows)
         for part, _ in self.parts(rows, np.arange(len(rows))):
             batch = micro_batch(rows, part, [0] * len(rows), self.device)
-            values = self.measure(batch).cpu().numpy()
+            values = getattr(self, measure)(batch).cpu().numpy()
             for index, number in enumerate(batch.indices.tolist()):
                 measured[number] = values[index, : len(rows[number].ids)]
         return measured
@@ -533,7 +504,7 @@ class PolicyUpdater(RowUpdater):
             self._entropy_gradient = bool(getattr(options, "entropy_coef", 0.0))
             is_imitation = imitates(settings.algorithm)
             self._warned_of_gap = is_imitation  # nobody sampled: any gap is right
-            if getattr(options, "beta", 0.0) or settings.kl_reward:
+            if reference is None and (getattr(options, "beta", 0.0) or settings.kl_reward):
                 reference = reference_of(module, bool(settings.lora_rank), settings, shards)
         self._is_sampled = not is_imitation
         if settings.trained_layers:
@@ -591,6 +562,15 @@ class PolicyUpdater(RowUpdater):
             return trie_size(rows)
         return super().size(rows)
 
+    def step_rows(
+        self,
+        rows: Sequence[TrainRow],
+        targets: Mapping[str, Sequence[NDArray[np.float32]]] | None = None,
+        minibatches: Sequence[NDArray[np.intp]] = (),
+    ) -> StepRows:
+        """Return the rows of a step, whose masks now have the imitated tokens too."""
+        return super().step_rows(complete_rows(rows), targets, minibatches)
+
     def prepare(self, step: StepRows) -> StepRows:
         """Return ``step`` with room for what is worked out in the first pass."""
         shape = (len(step.rows), max((len(row.ids) for row in step.rows), default=0))
@@ -610,20 +590,29 @@ class PolicyUpdater(RowUpdater):
     def microbatch_loss(self, step: StepRows, indices: NDArray[np.intp]) -> Loss:
         """Return a micro-batch's share of the algorithm's loss, and of metrics to log."""
         batch = micro_batch(step.rows, indices, step.groups, self.device)
-        mask, totals = batch.mask, step.totals
+        width, totals = batch.mask.shape[1], step.totals
+        imitated, unsampled = batch.stack(mark_imitated), batch.stack(mark_unsampled)
+        mask, sampled = batch.mask & ~imitated, batch.mask & ~unsampled
+        sampled_totals, imitated_totals = totals, Totals(0.0, 0.0, totals.length)
+        if isinstance(totals, MixedTotals):
+            sampled_totals, imitated_totals = Totals(totals.sampled, 0.0), totals.imitated
+            totals = totals.policy
         if step.shares is not None:
             totals = EpisodeTotals(*totals)
             totals.shares = torch.from_numpy(step.shares[indices]).float().to(self.device)
         if step.first_pass and step.reference is not None:
-            step.reference[batch.indices, : mask.shape[1]] = self._reference_log_probs(batch)
+            step.reference[batch.indices, :width] = self._reference_log_probs(batch)
         now, entropy, divergences = self._log_probs(batch, is_trained=True)
-        unscored = batch.log_probs == _UNSCORED
+        entropies = at_mask(entropy, batch.mask) if self._entropy_gradient else None
+        if isinstance(step.totals, MixedTotals):
+            entropy = entropy[sampled[batch.mask]]
+        unscored = unsampled | (batch.log_probs == _UNSCORED)
         batch = replace(batch, log_probs=torch.where(unscored, now.detach(), batch.log_probs))
         metrics: dict[str, Tensor] = {}
         if step.updates == 0:
             if step.old is not None and len(step.minibatches) == 1:
-                step.old[batch.indices, : mask.shape[1]] = now.detach()
-            gap = mismatch(now.detach(), batch.log_probs, mask, totals)
+                step.old[batch.indices, :width] = now.detach()
+            gap = mismatch(now.detach(), batch.log_probs, sampled, sampled_totals)
             metrics["mismatch_kl"] = gap.kl
             metrics["mismatch_ratio"] = gap.ratio
             metrics["mismatch_square"] = gap.square
@@ -632,15 +621,15 @@ class PolicyUpdater(RowUpdater):
             self._sums["engine_gap"] = torch.maximum(largest, gap.largest)
         old, advantages = batch.log_probs, batch.advantages
         if step.old is not None:
-            old = step.old[batch.indices, : mask.shape[1]]
+            old = torch.where(unsampled, old, step.old[batch.indices, :width])
         if self.settings.correction != "none":
-            weights = rollout_weights(old, batch.log_probs, mask, self.settings.correction)
+            weights = rollout_weights(old, batch.log_probs, sampled, self.settings.correction)
             # No weight is negative, and for one sign of the advantage every loss is linear in it.
             advantages = advantages * weights
-            metrics["correction"] = aggregate(weights, mask, "token_mean", totals)
+            metrics["correction"] = aggregate(weights, sampled, "token_mean", sampled_totals)
         reference = None
         if step.reference is not None:
-            reference = step.reference[batch.indices, : mask.shape[1]]
+            reference = step.reference[batch.indices, :width]
         loss, stats = self.loss(
             Tokens(
                 log_probs=now,
@@ -650,12 +639,15 @@ class PolicyUpdater(RowUpdater):
                 totals=totals,
                 reference_log_probs=reference,
                 groups=batch.groups,
-                entropies=at_mask(entropy, mask) if self._entropy_gradient else None,
+                entropies=entropies,
                 rollout_log_probs=batch.log_probs,
                 divergences=divergences,
+                extra=batch.extra,
+                imitated=imitated,
+                imitated_totals=imitated_totals,
             )
         )
-        metrics["entropy"] = entropy.detach().sum() / max(totals.tokens, 1.0)
+        metrics["entropy"] = entropy.detach().sum() / max(sampled_totals.tokens, 1.0)
         return Loss(loss, {**metrics, **stats})
 
     def step_metrics(self, updates: Sequence[Mapping[str, float]]) -> dict[str, float]:
@@ -697,7 +689,16 @@ class PolicyUpdater(RowUpdater):
 
     def measure(self, batch: MicroBatch) -> Tensor:
         """Return log_prob - reference [B, L] of the sampled tokens, 0 elsewhere."""
-        return keep(batch.log_probs - self._reference_log_probs(batch), batch.mask)
+        sampled = batch.mask & ~batch.stack(mark_unsampled)
+        return keep(batch.log_probs - self._reference_log_probs(batch), sampled)
+
+    def score_rows(self, rows: Sequence[TrainRow]) -> list[NDArray[np.float32]]:
+        """Return the policy's log-probs [L] of the tokens on each row's mask, 0 elsewhere."""
+        return self.per_token(rows, "measure_log_probs") if rows else []
+
+    def measure_log_probs(self, batch: MicroBatch) -> Tensor:
+        """Return the policy's log-probs [B, L] of the tokens on the mask, 0 elsewhere."""
+        return self._log_probs(batch)[0]
 
     def with_kl_in_rewards(self, trajectories: Sequence[Trajectory]) -> Sequence[Trajectory]:
         """Return the episodes with their KL to the reference, times its weight, off the reward.

@@ -47,7 +47,7 @@ from pz_agents.cluster.weights import Layout, Slots, layout_of
 from pz_agents.errors import is_out_of_memory
 from pz_agents.learner.batching import Step
 from pz_agents.learner.memory import parks_state
-from pz_agents.learner.policy import pack_rows, unpack_rows
+from pz_agents.learner.packing import pack_rows, unpack_rows
 from pz_agents.learner.shard_files import (
     KINDS,
     rank_folder,
@@ -159,10 +159,12 @@ class Rank:
         torch.cuda.empty_cache()  # whoever samples on this GPU needs the room
         return metrics, updater.state()
 
-    def per_token(self, name: str, counters: dict[str, Any], packed: bytes) -> list[bytes]:
+    def per_token(
+        self, name: str, counters: dict[str, Any], packed: bytes, measure: str
+    ) -> list[bytes]:
         """Return what the network ``name`` says of each row's tokens; empty: another rank's row."""
         self._unpark()
-        measured = self._updater(name, counters).per_token(unpack_rows(packed)[0])
+        measured = self._updater(name, counters).per_token(unpack_rows(packed)[0], measure)
         self._park()
         return [values.tobytes() for values in measured]
 
@@ -366,9 +368,11 @@ class Team:
         updater.load_counters(counters[0])
         return _merge_metrics(metrics)
 
-    def per_token(self, updater: Updater, rows: Sequence[TrainRow]) -> list[NDArray[np.float32]]:
+    def per_token(
+        self, updater: Updater, rows: Sequence[TrainRow], measure: str
+    ) -> list[NDArray[np.float32]]:
         """Return ``RowUpdater.per_token``, of which every rank works out its share."""
-        answers = self.ask("per_token", updater.name, updater.state(), pack_rows(rows))
+        answers = self.ask("per_token", updater.name, updater.state(), pack_rows(rows), measure)
         return [np.frombuffer(max(row, key=len), np.float32) for row in zip(*answers, strict=True)]
 
     def gather(

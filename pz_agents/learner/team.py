@@ -33,8 +33,10 @@ class RankTeam(Protocol):
     def update(self, updater: Any, step: Any) -> dict[str, float]:
         """Take the next optimizer step of ``step`` on all ranks and return its metrics."""
 
-    def per_token(self, updater: Any, rows: Sequence[Any]) -> list[NDArray[np.float32]]:
-        """Return the network's output for each token of each row."""
+    def per_token(
+        self, updater: Any, rows: Sequence[Any], measure: str
+    ) -> list[NDArray[np.float32]]:
+        """Return the updater's ``measure`` of each token of each row."""
 
     def gather(
         self, updater: Any, kind: str, names: Sequence[str], dtype: torch.dtype = ...

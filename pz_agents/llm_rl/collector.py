@@ -6,6 +6,7 @@ weights it has the same episodes.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import re
 import statistics
@@ -24,12 +25,15 @@ from pz_agents.data.mixture import ORDERED, Mixture, Split, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
 from pz_agents.llm_rl.environments import RunEnv, deal_task, list_environments
+from pz_agents.llm_rl.run_state import RunState
 from pz_agents.policy_records.play import PlayRecord, record_of_settings
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, play_held_out, summarize
 from pz_agents.rollout.request_log import count_without_call, floor_stopped
+from pz_agents.sdk.frozen import FrozenAgent
+from pz_agents.sdk.loading import load_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs.catalog import count_tasks, families
@@ -48,6 +52,9 @@ class Player:
 
     The environments of a family stay open from batch to batch, until ``close`` or an evaluation.
     Others are closed after each batch: they may hold sessions of a server that others wait for.
+
+    Attributes:
+        state: the algorithm's state and the agent's memory, with which it plays.
 
     Raises:
         ModelError: the model's weights cannot be held in this process.
@@ -72,6 +79,7 @@ class Player:
         self.policy = model
         self.record = record_of_settings(settings.resolved())
         self.environments = list_environments(settings)
+        self.state = RunState(self.algorithm, self.options, model, settings.seed)
         self.agent = self._agent(evaluation=False)
         self._is_agent_closed = False
         # Kept for the whole run, so that a file that changes meanwhile changes no draw.
@@ -96,7 +104,8 @@ class Player:
 
     def _agent(self, *, evaluation: bool) -> Any:
         play = self.record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
-        agent = load_run_agent(self.settings, self.policy, play)
+        load = partial(self.state.load_agent, training=not evaluation)
+        agent = load_run_agent(self.settings, self.policy, play, load)
         if self.settings.agent == "tools":
             agent.notes_environments = bool(self.settings.reward_function)
         return agent
@@ -135,11 +144,13 @@ class Player:
         played = [
             episode
             for index, own in tasks.items()
-            for episode in self._play_tasks(self.environments[index], own)
+            for episode in self._play_tasks(self.environments[index], own, number)
         ]
         return sorted(played, key=lambda item: (item.group_id, item.attempt))
 
-    def _play_tasks(self, environment: RunEnv, tasks: Sequence[Task]) -> Iterable[Trajectory]:
+    def _play_tasks(
+        self, environment: RunEnv, tasks: Sequence[Task], step: int
+    ) -> list[Trajectory]:
         settings = self.settings
         if self._recites:
             from pz_agents.data.imitation import recite_row
@@ -156,8 +167,14 @@ class Player:
             needs_log_probs=settings.correction != "none",
             kept=self._kept.get(environment.name),
             together=self._together,
+            step=step,
         )
-        return self.algorithm.program(context, tasks)
+        with contextlib.ExitStack() as stack:
+            context = replace(context, state=stack.enter_context(self.state.restore()))
+            if isinstance(self.agent, FrozenAgent):  # the algorithm needs the ZeroShot itself
+                agent = self.agent.learner.restore(self.agent.state, training=True)
+                context = replace(context, agent=stack.enter_context(agent))
+            return list(self.algorithm.program(context, tasks))
 
     def metrics_by_env(self, episodes: Sequence[Trajectory]) -> dict[str, float]:
         """Return ``NAME/reward`` and the like of each environment, in a run that has several."""
@@ -337,12 +354,18 @@ def penalize_format(episode: Trajectory, penalty: float) -> Trajectory:
     return replace(episode, steps=tuple(steps), reward=episode.reward - penalty)
 
 
-def load_run_agent(settings: TrainSettings, model: Any, play: Mapping[str, Any]) -> Any:
+def load_run_agent(
+    settings: TrainSettings,
+    model: Any,
+    play: Mapping[str, Any],
+    load: Callable[..., Any] = load_agent,
+) -> Any:
     """Return the run's agent with ``model``; ``play`` is how its record says that it plays."""
     from pz_agents.sdk.trainee import load_trainee
 
     records = not needs_prompted_agent(settings)
-    return load_trainee(settings.agent, model, play, settings.agent_kwargs, records=records)
+    kwargs = settings.agent_kwargs
+    return load_trainee(settings.agent, model, play, kwargs, records=records, load=load)
 
 
 def needs_prompted_agent(settings: TrainSettings) -> bool:

@@ -136,7 +136,7 @@ def explore(
                 time.sleep(_POLL_SECONDS)
                 continue
             if latest is not None and latest.number != number:
-                if not load_published(player.policy, settings.lora_rank, latest):
+                if not load_published(player.policy, settings.lora_rank, latest, player.state):
                     continue
                 number, step = latest.number, latest.step
             batch += 1

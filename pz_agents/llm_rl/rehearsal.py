@@ -18,6 +18,7 @@ from dataclasses import replace
 from typing import Any
 
 from pz_agents.algorithms import find_trainer, imitates
+from pz_agents.algorithms.context import CreditContext, assign_credit, read_sampled_log_probs
 from pz_agents.cluster.placement import FEWER_CPUS, count_cpus, describe_cpu_shortage, worker_count
 from pz_agents.data.checks import find_long_questions, load_reader
 from pz_agents.data.mixture import run_mixture
@@ -198,7 +199,10 @@ class Rehearser:
             return rehearsal.add("Advantages are not rehearsed: they need the teacher's weights")
         if not learns:
             return rehearsal
-        rows = algorithm.credit(episodes, player.options).rows
+        with player.state.restore() as state:
+            context = CreditContext(1, state, lambda: model, read_sampled_log_probs)
+            rows = assign_credit(algorithm, episodes, player.options, context).rows
+            player.state.learn(1, episodes, state)
         longest = max((len(row.ids) for row in rows), default=0)
         rehearsal = replace(rehearsal, rows=len(rows), longest_row=longest)
         if imitates(settings.algorithm) or settings.algorithm.endswith("-shuffled"):

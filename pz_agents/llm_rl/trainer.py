@@ -1,7 +1,8 @@
 """The training step of a language model, from episodes to new weights.
 
 ``collect`` fills the run's ``experience.db`` with episodes, takes the step's out, and applies the
-reward functions. ``learn`` computes advantages, updates the policy and publishes its weights.
+reward functions. ``learn`` computes advantages, lets the algorithm's state and the agent's memory
+learn, updates the policy, and publishes all three.
 
 A step's tasks, sampling and row order depend only on the run's seed and the step. So a run in which
 one process plays and learns ends with the same bytes whether or not it was interrupted. When other
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.algorithms import imitates
+from pz_agents.algorithms.context import CreditContext, assign_credit
 from pz_agents.cluster.fleet import Fleet, capacity
 from pz_agents.cluster.node_needs import check_nodes
 from pz_agents.cluster.placement import reserve_resources
@@ -57,6 +59,7 @@ if TYPE_CHECKING:
     from pz_agents.learner.policy import PolicyUpdater, RowUpdater
     from pz_agents.learner.ranks import Team
     from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
+    from pz_agents.models.protocol import LanguageModel
     from pz_agents.types import Trajectory
 
 
@@ -111,7 +114,7 @@ class LanguageModelTrainer(Trainer):
             self.team = stack.enter_context(_team(settings, fleet, folder))
             self.loop = loop or EpisodeTrainer.of_settings(settings, folder)
             self.collector, self.learner, self.critic = self.loop.models
-            self.policy = self.collector.policy
+            self.policy, self.state = self.collector.policy, self.collector.state
             stack.callback(self.collector.close)
             self.updaters: list[RowUpdater] = [self.learner]
             if self.critic is not None:
@@ -140,6 +143,11 @@ class LanguageModelTrainer(Trainer):
                 "%s's dynamic sampling is off: `reward_function` and `reward_model` pay after a "
                 "step's episodes are played. Groups with equal rewards are left out, not replaced",
                 settings.algorithm,
+            )
+        if self.state and settings.batches_ahead:
+            _logger.warning(
+                "episodes are played ahead, so their state is as old as their weights. For the "
+                "newest state, set max_staleness=0"
             )
         self.whole = [updater.state() for updater in self.updaters]
         self.policy.version = self.learner.updates
@@ -259,13 +267,19 @@ class LanguageModelTrainer(Trainer):
     def learn(self, step: int) -> dict[str, float]:
         """Update the policy from the collected episodes and return the step's metrics."""
         episodes = self._episodes
-        rows, credit_metrics = self._compute_advantages(step, episodes)
+        with self.state.restore() as state:
+            context = CreditContext(step, state, self._fetch_policy, self.learner.score_rows)
+            rows, credit_metrics = self._compute_advantages(episodes, context)
+            if self.state.has_memory:
+                self._fetch_policy()  # its `learn` may call the model
+            learned = self.state.learn(step, episodes, state)
         self._sample.add(step, episodes, rows)
         metrics = {
             "version": float(self.policy.version),
             **episode_metrics(episodes, self.policy.version),
             **self.collector.metrics_by_env(episodes),
             **credit_metrics,
+            **learned.metrics,
             **self.collector.progress(step),
             "rows": float(len(rows)),
             "stale_groups": float(self.stale),
@@ -283,23 +297,25 @@ class LanguageModelTrainer(Trainer):
         self.policy.version = self.learner.updates
         for updater in self.updaters:
             updater.schedule.observe(metrics["reward"])
-        self.publisher.publish(step)
+        self.state.load(learned.files)
+        self.publisher.publish(step, self.state)
         self.store.ack(self._lease, step, self.settings.max_uses)
         self.done = step
         self.whole = [updater.state() for updater in self.updaters]
         return metrics | update_metrics
 
     def _compute_advantages(
-        self, step: int, episodes: Sequence[Trajectory]
+        self, episodes: Sequence[Trajectory], context: CreditContext
     ) -> tuple[Sequence[TrainRow], dict[str, float]]:
         """Return token rows with advantages, and their metrics. A critic is also updated here."""
         algorithm, options = self.collector.algorithm, self.collector.options
         if self.critic is None:
-            credit = algorithm.credit(self.learner.with_kl_in_rewards(episodes), options)
+            episodes = self.learner.with_kl_in_rewards(episodes)
+            credit = assign_credit(algorithm, episodes, options, context)
             return credit.rows, {**credit.stats, **self.learner.kl_metrics}
-        credit = algorithm.credit(episodes, options)
+        credit = assign_credit(algorithm, episodes, options, context)
         rows = self.learner.with_kl_in_token_rewards(credit.rows, len(episodes))
-        rows, critic_metrics = self.critic.judge(step, episodes, rows)
+        rows, critic_metrics = self.critic.judge(context.step, episodes, rows)
         return rows, {**credit.stats, **self.learner.kl_metrics, **critic_metrics}
 
     def take_steps(
@@ -317,7 +333,7 @@ class LanguageModelTrainer(Trainer):
     def _publish_start(self) -> None:
         """Give the weights that this process began with to those that play, once."""
         if not self._is_published:
-            self.publisher.publish(self.done)
+            self.publisher.publish(self.done, self.state)
             self._is_published = True
 
     def evaluate(self) -> tuple[dict[str, float], float]:
@@ -350,9 +366,14 @@ class LanguageModelTrainer(Trainer):
         if self.fleet and is_idle and self.learner.device.type != "cpu":
             self._publish_start()
             return self.fleet.pool_engines()
+        return self._fetch_policy()
+
+    def _fetch_policy(self) -> LanguageModel:
+        """Return this process's model, after giving it the weights of any learner ranks."""
         if not self.learner.plays:
             self.learner.fetch_weights()
-        return self.policy
+        policy: LanguageModel = self.policy
+        return policy
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play held-out episodes greedily, and pay them; of a data set each row at most once."""
@@ -457,9 +478,10 @@ class LanguageModelTrainer(Trainer):
         self.store.append(played, step, batch=number)
 
     def save(self, folder: Path) -> None:
-        """Write the policy, the optimizer, the counters, and the episodes that are left to use."""
+        """Write the policy, the state, the optimizer, the counters, and the unused episodes."""
         self.learner.save_model(folder / "policy", self.policy.save)
         write_play_record(folder / "policy", record_of_settings(self.settings.resolved()))
+        self.state.write(folder)
         (folder / "optimizer").mkdir()
         saved = self.learner.checkpoint(folder)
         write_tensors(folder / "optimizer" / "state.pt", saved["optimizer"])
@@ -478,6 +500,7 @@ class LanguageModelTrainer(Trainer):
         module = self.learner.module
         upgraded = upgrade_updater_state(saved, module, resumed / "policy")
         self.learner.resume(restore_saved(upgraded, resumed / "policy"), resumed)
+        self.state.read(resumed)
         if self.critic is not None:
             self.critic.load(resumed, state["critic"])
         budget = self.settings.max_tokens_per_microbatch

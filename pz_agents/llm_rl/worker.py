@@ -39,6 +39,10 @@ class RolloutWorker(Worker):
             keep_adapter_apart(self.model, chosen.lora_rank)
         self._player = Player(chosen, self.model)
 
+    def load_state(self, files: Mapping[str, bytes]) -> None:
+        """Take up the algorithm's state and the agent's memory."""
+        self._player.state.load(files)
+
     def play_tasks(self, batch: int, tasks: list[int]) -> Sequence[Trajectory]:
         """Return the episodes of the tasks at these places of the batch."""
         if batch == HELD_OUT:

@@ -75,6 +75,10 @@ _TINY = "c6d536b8212b4ed3"
 """Identity of the weights in ``tiny_model``; other weights need another one."""
 
 
+MEMORY_FOLDER = "agent_memory"
+"""The folder in a policy that has the memory of its run's agent, under the name of its class."""
+
+
 @pause_gc()
 def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     """Return the model that ``spec`` names. One of the hub is downloaded if it is not here.
@@ -91,14 +95,25 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     if kind is not None:
         model: LanguageModel = load_object(kind.load)(spec, device=device)
         attach_inherited_meter(model, spec)
-        return model
+        return _note_memory(model, spec)
     from pz_agents.models.transformers import TransformersModel
 
     folder, arguments = model_folder(spec), split_arguments(spec)[1]
     name = name_model(spec)
     if merges_on_load(folder):
         folder = merge_adapter(folder.resolve())
-    return TransformersModel(folder, device=device, name=name, template_arguments=arguments)
+    model = TransformersModel(folder, device=device, name=name, template_arguments=arguments)
+    return _note_memory(model, spec)
+
+
+def _note_memory(model: LanguageModel, spec: str) -> LanguageModel:
+    """Return ``model``, with the attribute ``memory_folder`` if an agent's memory lies with it."""
+    name = strip_backend(spec)
+    if name and os.path.isdir(os.path.expanduser(name)):
+        with contextlib.suppress(ModelError):  # a user's kind of model may read other folders
+            if (folder := find_folder(name, weights=False) / MEMORY_FOLDER).is_dir():
+                vars(model)["memory_folder"] = folder.resolve()
+    return model
 
 
 def fetch_model(spec: str, *, weights: bool = True) -> None:

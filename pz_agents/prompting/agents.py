@@ -181,7 +181,7 @@ class ZeroShot(CallableAgent):
     def quote(self, turn: Turn, text: str) -> Action:
         """Return the action as if the model had replied with the command ``text``.
 
-        The action's sample holds the prompt and the reply's tokens, with log-probs of 0: a model
+        The action's sample is ``quoted``. It holds the prompt and the reply's tokens, so a model
         can learn from them what others did. The reply has the chat template's form, without a
         thought; one that the prompt has opened is closed at once. With ``choose``, an admissible
         command is learned among the admissible ones, as the model's own reply would be.
@@ -189,7 +189,8 @@ class ZeroShot(CallableAgent):
         prompt = self._prompt(self._begin(turn), turn)
         completion = self._write_command(turn, text)
         action = self._take(turn, prompt, completion)
-        return replace(action, sample=self._teach(turn, prompt, completion))
+        sample = self._teach(turn, prompt, completion)
+        return replace(action, sample=sample and replace(sample, quoted=True))
 
     def _label(self, turn: Turn, action: Action, text: str) -> Action:
         """Return the model's own ``action`` with a sample that teaches the command ``text``."""

@@ -7,7 +7,8 @@ under which keys and in which groups, and yields them as they end.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
 from pz_agents.config import Settings
 from pz_agents.protocols import Agent
@@ -38,6 +39,9 @@ class RolloutContext:
     ``group_size`` is the number of rollouts a task. ``options`` are the algorithm's own, for
     programs that have any. Without ``needs_log_probs`` a program may leave samples unscored whose
     prompts it has changed.
+
+    ``step`` is the number of the training step, from 1. ``state`` is a copy of the algorithm's
+    state after the step before, or None; what a program changes in it is dropped.
     """
 
     agent: Agent
@@ -50,6 +54,13 @@ class RolloutContext:
     kept: KeptSlots | None = None
     together: bool = False
     needs_log_probs: bool = True
+    step: int = 1
+    state: Any = None
+    _kept_for: MakeEnv | None = field(default=None, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        # `replace` copies this, so `play` knows if a program has replaced `make_env` since.
+        object.__setattr__(self, "_kept_for", self.kept and (self._kept_for or self.make_env))
 
     def play(
         self, specs: Iterable[EpisodeSpec], agent: Agent | None = None
@@ -62,7 +73,7 @@ class RolloutContext:
             limits=self.limits,
             seed=self.seed,
             concurrency=self.concurrency,
-            kept=self.kept,
+            kept=self.kept if self.make_env is self._kept_for else None,
             together=self.together,
         )
 

@@ -591,6 +591,8 @@ def _plain_sample(sample: Sample) -> dict[str, Any]:
         plain["choices"] = sample.choices
     if sample.masks:
         plain["masks"] = write_masks(sample.masks)
+    if sample.quoted:
+        plain["quoted"] = True
     return plain
 
 

@@ -1,4 +1,4 @@
-"""Checks an agent's arguments against the plain types that its constructor names.
+"""An agent's arguments: which settings of a run its constructor takes, and their plain types.
 
 Files and command lines often give a number or a switch as text, such as ``"20"`` or ``"false"``.
 Such a text is read as what it says. Annotations are never evaluated.
@@ -23,6 +23,39 @@ _TYPES: Mapping[str, tuple[type, type, str]] = {
     "None": (type(None), type(None), "null"),
 }
 """For each annotation: what a value is converted to, what passes for it, and its name for users."""
+
+PLAY_SETTINGS = ("temperature", "max_new_tokens", "template", "choose")
+"""The settings of a run that an agent gets if its constructor takes them."""
+
+_NEEDED_BY_CHOOSE = {"whole": "temperature", "think": "max_new_tokens"}
+"""What an agent itself must know of the run for these values of ``choose``."""
+
+
+def select_play_settings(target: Any, play: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of a run's ``play`` settings that the class or factory ``target`` takes.
+
+    It takes all that it names. If it passes ``**options`` on to a base class, it also gets that
+    class's ``choose`` and ``template``, where the run sets them.
+    """
+    named = _list_parameters(target)
+    inherited: set[str] = set()
+    for base in getattr(target, "__mro__", ()):
+        if "__init__" in vars(base):
+            parameters = _list_parameters(vars(base)["__init__"])
+            inherited |= parameters.keys()
+            if not any(item.kind is item.VAR_KEYWORD for item in parameters.values()):
+                break
+    wanted = {name for name in ("template", "choose") if play.get(name)}
+    if "choose" in inherited and play.get("choose") in _NEEDED_BY_CHOOSE:
+        wanted.add(_NEEDED_BY_CHOOSE[play["choose"]])
+    return {name: play[name] for name in play if name in named or name in wanted & inherited}
+
+
+def _list_parameters(target: Any) -> Mapping[str, inspect.Parameter]:
+    try:
+        return inspect.signature(target).parameters
+    except (TypeError, ValueError):  # an agent object, which has its arguments already
+        return {}
 
 
 def convert_arguments(

@@ -9,35 +9,30 @@ notices where it is not.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import copy
-import inspect
 import shutil
 import sys
 import tempfile
 import weakref
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pz_agents._user_code import describe_error
-from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.errors import WrongAgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.sdk.agent_state import match_own_modules, seed_global_generators
 from pz_agents.sdk.calling import CallableAgent
-from pz_agents.sdk.loading import _construct, _is_factory, load_agent, load_object
+from pz_agents.sdk.learning import call_method, copy_class_containers, list_missing_methods
+from pz_agents.sdk.loading import _construct, _is_factory, construct_agent, load_object
 from pz_agents.sdk.recording import Sampling
-from pz_agents.sdk.trainee import _parameters, _RecordingModel, _Strand, act_alone
-from pz_agents.types import Episode, Trajectory, Turn
+from pz_agents.sdk.trainee import _parameters, _RecordingModel, _Strand, act_alone, is_in_strand
+from pz_agents.types import Action, Episode, Trajectory, Turn
 from pz_envs.errors import InfraError
 
-_METHODS = {"learn": "trajectories", "save": "folder", "load": "folder"}
 _NETWORK_DEPTH, _MAX_NETWORKS = 3, 64
 """Networks are looked for so deep in an agent's attributes, and in containers up to this size."""
 
@@ -46,6 +41,7 @@ class Learner:
     """Makes the agent ``spec`` anew whenever it is to play or to learn.
 
     Attributes:
+        name: the agent's ``spec``.
         model: the language model that the copies share, or None.
         batched_model: that model as the copies get it.
         blank: the agent before it has loaded anything; ``seed`` decides its random weights.
@@ -59,23 +55,23 @@ class Learner:
     ) -> None:
         if model is not None and "model" not in _parameters(spec):
             raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model.name} out")
-        self.model, self._spec, self._kwargs = model, spec, kwargs
-        self.batched_model: Any = None if model is None else _RecordingModel(model, Sampling())
+        self.model, self.name, self._kwargs = model, spec, kwargs
+        self.batched_model: Any = model
+        if model is not None and not isinstance(model, _RecordingModel):
+            self.batched_model = _RecordingModel(model, Sampling())
         self._target = load_object(spec)
         self._in_eval_mode: weakref.WeakSet[Any] = weakref.WeakSet()
         self.blank = self._make_blank(seed)
-        for name, argument in _METHODS.items():
-            method = getattr(self.blank, name, None)
-            if not callable(method) or isinstance(getattr(method, "__self__", None), type):
-                raise WrongAgentError(
-                    f"The agent {spec} cannot learn: it needs the method {name}(self, {argument}). "
-                    "For an example: pz-bench init agent NAME --learning"
-                )
+        if missing := list_missing_methods(self.blank):
+            raise WrongAgentError(
+                f"The agent {spec} cannot learn: it needs the method {missing[0]}. "
+                "For an example: pz-bench init agent NAME --learning"
+            )
 
     def _make_blank(self, seed: int) -> Any:
         had_torch = "torch" in sys.modules
         with seed_global_generators(seed, "constructor"):
-            blank = load_agent(self._spec, model=self.batched_model, kwargs=self._kwargs)
+            blank = construct_agent(self.name, model=self.batched_model, kwargs=self._kwargs)
         # A constructor that imports torch itself has drawn its weights without the seed.
         return blank if had_torch or "torch" not in sys.modules else self._make_blank(seed)
 
@@ -83,15 +79,15 @@ class Learner:
     def restore(self, state: Path, *, training: bool) -> Iterator[Any]:
         """Yield a new agent that has loaded a copy of the folder ``state``."""
         if _is_factory(self._target):
-            agent = _construct(self._spec, self._target, self.batched_model, dict(self._kwargs))
+            agent = _construct(self.name, self._target, self.batched_model, dict(self._kwargs))
         else:
             agent = copy.deepcopy(self._target)
-        _own_class_containers(agent)
+        copy_class_containers(agent)
         if hasattr(agent, "training"):
             agent.training = training
         with tempfile.TemporaryDirectory(prefix="pz-agent-") as folder:
             shutil.copytree(state, folder, dirs_exist_ok=True)
-            self.call(agent, "load", Path(folder))
+            call_method(agent, "load", Path(folder), self.name)
             self._set_network_mode(agent, training=training)
             yield agent
 
@@ -105,20 +101,6 @@ class Learner:
                 if getattr(layer, "training", False):  # `torch.jit.freeze` removes it
                     layer.training = False  # an agent's own `train` may mean something else
                     self._in_eval_mode.add(layer)
-
-    def call(self, agent: Any, name: str, argument: Any) -> Any:
-        """Return what the agent's method ``name`` returns; its error names its file and line."""
-        try:
-            result = getattr(agent, name)(argument)
-            if inspect.iscoroutine(result):
-                with ThreadPoolExecutor(1) as pool:  # a notebook's thread has an event loop already
-                    return pool.submit(asyncio.run, result).result()
-            return result
-        except InfraError:
-            raise
-        except Exception as error:  # foreign code: whatever it raises, the step is lost
-            problem = f"{name}() of {self._spec} raised {describe_error(error)}"
-            raise AgentError(f"{problem}. Fix the agent, then repeat the command") from error
 
     def freeze(self, state: Path, *, training: bool = False) -> FrozenAgent:
         """Return the agent that plays with the saved ``state``, and cannot change it."""
@@ -139,16 +121,6 @@ def _list_layers(item: Any, is_own: Callable[[str], bool], depth: int) -> Iterat
         yield from _list_layers(part, is_own, depth - 1)
 
 
-def _own_class_containers(agent: Any) -> None:
-    """Give an object its own copy of what its class declares as ``notes = {}``."""
-    own = getattr(agent, "__dict__", {})
-    for kind in type(agent).__mro__:
-        for name in vars(kind).keys() - own.keys():
-            value = inspect.getattr_static(agent, name)
-            if isinstance(value, dict | list | set | deque) and not name.startswith("__"):
-                own[name] = copy.copy(value)
-
-
 class FrozenAgent(CallableAgent):
     """Plays each episode with a copy of its own. A ``SharingWatch`` sets itself as ``watch``."""
 
@@ -166,11 +138,16 @@ class FrozenAgent(CallableAgent):
         """Return each turn's action, or its error: the loop must not ask the other copies again."""
         if self.watch is not None:
             self.watch.observe(turns)
-        if self._scheduler is None:
+        if self._scheduler is None or is_in_strand():
             return list(map(self._act_or_fail, turns))
         strands = [_Strand(partial(self._act_or_fail, turn), turn.seed) for turn in turns]
         self._scheduler.run(strands)
         return [strand.outcome for strand in strands]
+
+    def quote(self, turn: Turn, text: str) -> Action:
+        """Return ``ZeroShot.quote`` of the episode's copy."""
+        action: Action = self._copy_for(turn.episode).quote(turn, text)
+        return action
 
     def end(self, trajectory: Trajectory) -> None:
         """Tell the episode's copy, and drop it."""

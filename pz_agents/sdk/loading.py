@@ -16,6 +16,7 @@ import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from pz_agents._legacy.names import CURRENT_MODULES
@@ -25,11 +26,13 @@ from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix
-from pz_agents.sdk.arguments import convert_arguments
+from pz_agents.sdk.arguments import PLAY_SETTINGS, convert_arguments
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.commands import reads_commands
+from pz_agents.sdk.learning import list_missing_methods
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 from pz_envs.seeding import generator
 from pz_envs.textenv import known_commands
@@ -65,6 +68,9 @@ BUILT_IN: Mapping[str, str] = {
 
 _TRAINED = "pz_agents.evaluation.trained"
 """The module that loads trained runs. It builds on this one."""
+
+_LEARNER = "pz_agents.sdk.frozen:Learner"
+"""What freezes an agent that learns. It builds on this module too."""
 
 _VERBS = ("look", "inventory", "wait", "north", "south", "east", "west", "up", "down")
 
@@ -111,7 +117,8 @@ def load_agent(
             A class or factory is called; a function whose two required parameters are the
             observation and the info dictionary is an agent by itself. ``:Name`` may be left out
             where the file has one agent.
-        model: given to a class or factory that takes a parameter ``model``.
+        model: given to a class or factory that takes a parameter ``model``. If RL has trained it
+            together with this agent's memory, the agent plays with that memory, frozen.
         kwargs: further arguments of the class or factory.
 
     Raises:
@@ -119,6 +126,29 @@ def load_agent(
             ``act``; it needs a model and there is none.
     """
     spec = follow_run_name(os.fspath(spec))
+    agent = construct_agent(spec, model=model, kwargs=kwargs)
+    if not is_run(spec) and (memory := find_memory(model, agent)):
+        agent = _load(_LEARNER)(spec, model, kwargs or {}).freeze(memory)
+    return agent
+
+
+def find_memory(model: LanguageModel | None, agent: Any) -> Path | None:
+    """Return the folder of the memory that ``agent`` learned while ``model`` was trained."""
+    memories = getattr(model, "memory_folder", None)
+    if not isinstance(memories, Path) or not memories.is_dir():
+        return None
+    name = type(agent).__name__
+    if (memories / name).is_dir() and not list_missing_methods(agent):
+        return memories / name
+    owners = ", ".join(folder.name for folder in memories.iterdir())
+    warn_once(f"{memories.parent} has a memory of the agent {owners}, which {name} does not get")
+    return None
+
+
+def construct_agent(
+    spec: str, *, model: LanguageModel | None = None, kwargs: Mapping[str, Any] | None = None
+) -> Agent:
+    """Return the agent of ``load_agent``, without a memory that was stored with ``model``."""
     target = load_object(spec)
     arguments = dict(kwargs or {})
     if _is_factory(target):
@@ -390,6 +420,12 @@ def _construct(
     except AgentError:
         raise
     except Exception as error:  # foreign code: whatever it raises, there is no agent
+        passed_on = [name for name in arguments if name in PLAY_SETTINGS and name not in parameters]
+        if passed_on and isinstance(error, TypeError):  # as where the class sets one itself
+            rest = {name: value for name, value in arguments.items() if name not in passed_on}
+            agent = _construct(spec, target, model, rest)
+            warn_once(f"agent {spec} does not get {_listed(passed_on)}: {error}")
+            return agent
         message = f"agent {spec} could not be made: {'. '.join([*problems, describe_error(error)])}"
         raise (WrongAgentError if problems else AgentError)(message) from error
     for problem in problems:

@@ -1,4 +1,4 @@
-"""Finds the attributes that an agent's ``learn`` changes, and its ``save`` and ``load`` lose.
+"""Finds the attributes that an object's ``learn`` changes, and its ``save`` and ``load`` lose.
 
 Values are compared by content. A tuple may come back as a list, a dictionary in another order, and
 a number in single precision. Of a network or an optimizer, the ``state_dict`` counts. Objects of
@@ -43,6 +43,19 @@ def list_lost(before: Mapping[str, int], learned: Mapping[str, int], loaded: Any
     changed = [name for name in learned if learned[name] != before.get(name)]
     restored = hash_attributes(loaded, changed)
     return [name for name in changed if restored.get(name) != learned[name]]
+
+
+def describe_lost(names: Iterable[str]) -> str:
+    """Return the warning about attributes that ``list_lost`` has found."""
+    return (
+        f"`learn` changed {list_names(names)}, which `save` and `load` do not restore. Every step "
+        "and episode gets a new object, so that change is lost"
+    )
+
+
+def list_names(names: Iterable[str]) -> str:
+    """Return the names of attributes for a message."""
+    return ", ".join(f"`{name}`" for name in sorted(names))
 
 
 def _list_attributes(item: Any) -> list[str]:

@@ -27,6 +27,7 @@ from pz_agents._user_code import is_pz_module
 from pz_agents.sdk.agent_state import inspect_state, seed_global_generators
 from pz_agents.sdk.dry_run import Finish, dry_run
 from pz_agents.sdk.frozen import FrozenAgent
+from pz_agents.sdk.learning import call_method
 from pz_agents.sdk.trainee import act_alone
 from pz_agents.types import Turn
 from pz_envs.datasets import hash_content
@@ -114,7 +115,7 @@ class SharingWatch:
             self._learner.restore(self._state, training=True) as agent,
             tempfile.TemporaryDirectory(prefix="pz-agent-") as folder,
         ):
-            self._learner.call(agent, "save", Path(folder))
+            call_method(agent, "save", Path(folder), self._learner.name)
             files = (path for path in Path(folder).rglob("*") if path.is_file())
             return set(map(_hash_file, files))
         return None

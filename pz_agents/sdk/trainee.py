@@ -30,15 +30,16 @@ from pz_agents.models.protocol import (
 from pz_agents.models.remote import Batcher
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.sdk.arguments import PLAY_SETTINGS, select_play_settings
 from pz_agents.sdk.loading import is_program, load_agent, load_object
 from pz_agents.sdk.recording import Sampling
 from pz_agents.types import Action, Step, Turn
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import InfraError
 from pz_envs.seeding import derive_seed
 
 _RECORD_THEMSELVES = ("zeroshot", "tools")
-_PLAY = ("temperature", "max_new_tokens", "template", "choose")
-_CAPABILITIES = ("needs_admissible_commands", "reset_options", "start", "end", "close")
+_CAPABILITIES = ("needs_admissible_commands", "reset_options", "start", "end", "close", "quote")
 
 _current: contextvars.ContextVar[_Strand | None] = contextvars.ContextVar("strand", default=None)
 
@@ -60,6 +61,7 @@ def load_trainee(
     kwargs: Mapping[str, Any],
     *,
     records: bool = True,
+    load: Callable[..., Any] = load_agent,
 ) -> Any:
     """Return the agent ``spec`` so that its actions hold all its calls of ``model``.
 
@@ -70,24 +72,34 @@ def load_trainee(
             The first two hold for every call, whatever the agent asks for.
         kwargs: further arguments of the agent.
         records: False returns the agent itself, for algorithms that look into it.
+        load: stands in for ``load_agent``.
     """
     if spec == "zeroshot":
         return load_agent(spec, model=model, kwargs={**play, **kwargs})
     sampling = Sampling(play.get("temperature"), play.get("max_new_tokens"))
-    parameters = _parameters(spec)
-    taken = {name: value for name, value in play.items() if name in parameters or name not in _PLAY}
+    taken = select_play_settings(load_object(spec), play)
+    taken |= {name: value for name, value in play.items() if name not in PLAY_SETTINGS}
+    for name in ("choose", "template"):
+        if play.get(name) and name not in taken:
+            warn_once(f"`{name}` has no effect: the agent {spec} has no parameter of that name")
     if is_program(spec):
         agent: Any = load_agent(spec, model=model, kwargs={**taken, **kwargs})
         agent.proxy.sampling = sampling
         return agent
     if spec in _RECORD_THEMSELVES or not records:
-        return load_agent(spec, model=model, kwargs={**taken, **kwargs})
-    taken.pop("temperature", None)  # the model sets it; best-of-n would refuse a greedy one
+        return load(spec, model=model, kwargs={**taken, **kwargs})
+    if taken.get("choose") != "whole":  # there the agent itself draws the command
+        taken.pop("temperature", None)  # the model sets it; best-of-n would refuse a greedy one
     recorder: Any = _RecordingModel(model, sampling)
     before = _foreign_threads()
-    agent = load_agent(spec, model=recorder, kwargs={**taken, **kwargs})
+    agent = load(spec, model=recorder, kwargs={**taken, **kwargs})
     recorder.scheduler.has_threads = bool(_foreign_threads() - before)
     return RecordedAgent(agent, model, recorder.scheduler)
+
+
+def is_in_strand() -> bool:
+    """Return whether this thread acts in one turn for a ``RecordedAgent``."""
+    return _current.get() is not None
 
 
 def _foreign_threads() -> set[threading.Thread]:

@@ -11,7 +11,9 @@ import pytest
 from tool_chats import PlannedModel, ask, calling, write_rows
 
 import pz_agents
+from pz_agents.algorithms.check import check_algorithm
 from pz_agents.sdk import Turn, check_agent, load_agent
+from pz_agents.training.metrics import read_metrics
 from pz_envs import datasets
 from tests.support.strict_server import Refused, StrictServer
 
@@ -97,3 +99,18 @@ def test_restating_agent_passes_on_a_known_instruction():
     agent.player = SimpleNamespace(act=list)
     (turn,) = agent.act([Turn(None, 0, f"A room. {goal}", {"instruction": goal}, 0.0, 0)])
     assert (turn.observation, turn.info) == (f"A room. {known}", {"instruction": known})
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+@pytest.mark.parametrize(
+    ("name", "stat"), [("expert_prefix", "imitation"), ("self_distill", "gate")]
+)
+def test_algorithm_passes_the_check_and_trains(name, stat, tmp_path):
+    algorithm = str(EXAMPLES / f"{name}.py")
+    assert not re.search(r"\b_[a-z](?!eplace\b)", Path(algorithm).read_text())  # no private name
+    check_algorithm(algorithm)
+    small = {"steps": 2, "groups_per_step": 2, "group_size": 2, "max_turns": 4, "choose": True}
+    policy = pz_agents.train(
+        algorithm=algorithm, env="pz/NumberLine-v0", model="mini", out=tmp_path, **small
+    )
+    assert all(line[stat] > 0 for line in read_metrics(policy.parent / "metrics.jsonl"))

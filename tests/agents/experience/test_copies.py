@@ -11,11 +11,11 @@ import pytest
 import torch
 
 from pz_agents import train
-from pz_agents.sdk.round_trip import hash_attributes, list_lost
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.sdk.frozen import Learner
+from pz_agents.sdk.round_trip import hash_attributes, list_lost
 from pz_agents.sdk.sharing import SHARED
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run_notes import read_warnings

@@ -84,7 +84,7 @@ def test_an_error_in_learn_names_its_line_and_keeps_the_last_whole_step():
     line = AGENTS.splitlines().index('            raise KeyError("no notes")') + 1
     with pytest.raises(AgentError, match=rf"learn\(\).*no notes.*mine.py, line {line}") as caught:
         train(**given, out="run")
-    assert "Fix the agent" in str(caught.value)
+    assert "Fix it, then repeat" in str(caught.value)
     assert "Step 3 is saved" in caught.value.__notes__[0]
     Path("fail").unlink()
     train(**given, out="run")

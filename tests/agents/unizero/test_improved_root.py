@@ -8,7 +8,7 @@ import torch
 
 from pz_agents.algorithms.targets import ReplyTarget
 from pz_agents.learner.command_imitation import Imitation, _improve
-from pz_agents.learner.policy import pack_rows, unpack_rows
+from pz_agents.learner.packing import pack_rows, unpack_rows
 from pz_agents.models.hidden_states import HiddenStates
 from pz_agents.priorzero.hidden_prior import pool_states
 from pz_agents.priorzero.rows import make_reply_row

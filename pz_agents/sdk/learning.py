@@ -1,0 +1,86 @@
+"""The three methods of an object that learns: ``learn``, ``save`` and ``load``.
+
+A learning agent has them, and so has an algorithm's state. They are a user's code, so their errors
+name the user's file and line.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import inspect
+import numbers
+from collections import deque
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from pz_agents._user_code import describe_error
+from pz_agents.errors import AgentError
+from pz_envs.errors import InfraError
+
+_METHODS = {"learn": "trajectories", "save": "folder", "load": "folder"}
+_RESERVED = "manifest.json"
+"""Checkpoints write a file of this name, and keep no other."""
+
+
+def list_missing_methods(learner: Any) -> list[str]:
+    """Return those of the three methods that an object lacks, as in ``save(self, folder)``."""
+    missing = []
+    for name, argument in _METHODS.items():
+        method = getattr(learner, name, None)
+        if not callable(method) or isinstance(getattr(method, "__self__", None), type):
+            missing.append(f"{name}(self, {argument})")
+    return missing
+
+
+def call_method(learner: Any, name: str, argument: Any, owner: str) -> Any:
+    """Return the result of the method ``name``, which may be ``async``.
+
+    Raises:
+        AgentError: it failed. The message names ``owner``.
+    """
+    try:
+        result = getattr(learner, name)(argument)
+        if inspect.iscoroutine(result):
+            with ThreadPoolExecutor(1) as pool:  # a notebook's thread has an event loop already
+                return pool.submit(asyncio.run, result).result()
+        return result
+    except InfraError:
+        raise
+    except Exception as error:  # foreign code: whatever it raises, the step is lost
+        problem = f"{name}() of {owner} raised {describe_error(error)}"
+        raise AgentError(f"{problem}. Fix it, then repeat the command") from error
+
+
+def save_learner(learner: Any, folder: Path, owner: str) -> None:
+    """Let ``save`` write into the empty ``folder``.
+
+    Raises:
+        AgentError: it failed, or it wrote a file that a checkpoint would lose.
+    """
+    call_method(learner, "save", folder, owner)
+    if any(folder.rglob(_RESERVED)):
+        raise AgentError(f"save() wrote {_RESERVED}, a name that checkpoints reserve")
+
+
+def read_stats(result: Any, prefix: str) -> dict[str, float]:
+    """Return the numbers among the stats that ``learn`` returned, named ``prefix/NAME``."""
+    stats = {}
+    for name, value in result.items() if isinstance(result, Mapping) else ():
+        if getattr(value, "shape", None) in ((), (1,)):  # a tensor or an array
+            value = value.item()
+        if isinstance(value, numbers.Real):
+            stats[f"{prefix}/{name}"] = float(value)
+    return stats
+
+
+def copy_class_containers(learner: Any) -> None:
+    """Give an object its own copy of what its class declares as ``notes = {}``."""
+    attributes = getattr(learner, "__dict__", {})
+    for kind in type(learner).__mro__:
+        for name in vars(kind).keys() - attributes.keys():
+            value = inspect.getattr_static(learner, name)
+            if isinstance(value, dict | list | set | deque) and not name.startswith("__"):
+                attributes[name] = copy.copy(value)
