@@ -3,15 +3,13 @@
 The expert plays a share of each task's solution, the same for the whole group. The share is drawn
 around a centre, which falls while the success rate is above `target`. The model imitates the
 expert's turns, and its own turns get GRPO's advantage. Evaluation has no prefix.
-
-    pz-agents train --algorithm examples/expert_prefix.py --env pz/Sokoban-v0 --preset recommended
 """
 
 import json
 
 import numpy as np
 
-from pz_agents.algorithms import Credit, grpo
+from pz_agents.algorithms import Algorithm, Credit, grpo
 from pz_agents.algorithms.credit import group_advantages
 from pz_agents.algorithms.losses import Loss, imitation_loss
 from pz_agents.algorithms.rows import rewards_of, rows_of
@@ -25,9 +23,7 @@ class Options(grpo.Options):
     imitation: float = 0.5  # weight of the expert's turns in the loss
 
 
-class Depth:
-    """The state: the mean share of a solution that the expert plays."""
-
+class Depth:  # the state: the mean share of a solution that the expert plays
     def __init__(self, options):
         self.options, self.centre = options, 0.8
 
@@ -44,9 +40,7 @@ class Depth:
         self.centre = json.loads((folder / "centre.json").read_text())
 
 
-class Guided:
-    """Lets the expert play an episode's first turns, and `agent` the others."""
-
+class Guided:  # lets the expert play an episode's first turns, and `agent` the others
     def __init__(self, agent, centre, spread):
         self.agent, self.end = agent, agent.end
         self.centre, self.spread, self.prefixes = centre, spread, {}
@@ -54,15 +48,13 @@ class Guided:
     def act(self, turns):
         own = [turn for turn in turns if turn.index >= len(self.prefix(turn.episode))]
         actions = dict(zip(own, self.agent.act(own), strict=True))
-        return [
-            actions.get(turn) or self.agent.quote(turn, self.prefix(turn.episode)[turn.index])
-            for turn in turns
-        ]
+        for turn in (turn for turn in turns if turn not in actions):
+            actions[turn] = self.agent.quote(turn, self.prefix(turn.episode)[turn.index])
+        return [actions[turn] for turn in turns]
 
     def prefix(self, episode):
         if episode.group_id not in self.prefixes:
-            env, solution, done = episode.env, [], False
-            start = env.snapshot()
+            env, start, solution, done = episode.env, episode.env.snapshot(), [], False
             while not done and (command := env.expert_action()):
                 solution.append(command)
                 done = any(env.step(command)[2:4])
@@ -78,12 +70,12 @@ def program(context, tasks):
 
 
 def credit(trajectories, options):
-    groups = [item.group_id for item in trajectories]
-    advantages = group_advantages(rewards_of(trajectories), groups, scale=options.scale)
+    finished = [item for item in trajectories if item.status == "ok"]
+    groups = [item.group_id for item in finished]
+    advantages = group_advantages(rewards_of(finished), groups, scale=options.scale)
     rows = []
-    for item, advantage in zip(trajectories, advantages.values, strict=True):
-        if item.status == "ok":
-            rows += rows_of(item, advantage, imitate="quotes")
+    for item, advantage in zip(finished, advantages.values, strict=True):
+        rows += rows_of(item, advantage, imitate="quotes")
     return Credit(rows, {"usable_groups": advantages.usable})
 
 
@@ -93,6 +85,4 @@ def loss(tokens, options):
     return Loss(value + options.imitation * imitation, {**stats, "imitation": imitation})
 
 
-PREFIX = grpo.GRPO._replace(
-    program=program, credit=credit, loss=loss, defaults=Options(), state=Depth
-)
+PREFIX = Algorithm(program, credit, loss, Options(), state=Depth)

@@ -7,15 +7,13 @@ gap_t = log pi(y_t | hint) - log pi(y_t), the loss gains
 
 The paper's hints are retrieved skills. Here the hint is the command that the game's solver would
 play, in the form of advice that `mini` can read.
-
-    pz-agents train --algorithm examples/self_distill.py --env pz/ALFWorld-v0 --preset recommended
 """
 
 from dataclasses import replace
 
 import torch
 
-from pz_agents.algorithms import Credit, grpo
+from pz_agents.algorithms import Algorithm, Credit, grpo
 from pz_agents.algorithms.credit import group_advantages
 from pz_agents.algorithms.losses import Loss, aggregate
 from pz_agents.algorithms.rows import rewards_of, rows_of
@@ -71,4 +69,4 @@ def loss(tokens, options):
     return Loss(value + options.weight * distillation, {**stats, "gate": mean(gate)})
 
 
-SELF_DISTILL = grpo.GRPO._replace(program=program, credit=credit, loss=loss, defaults=Options())
+SELF_DISTILL = Algorithm(program, credit, loss, Options())

@@ -107,10 +107,19 @@ def test_restating_agent_passes_on_a_known_instruction():
 )
 def test_algorithm_passes_the_check_and_trains(name, stat, tmp_path):
     algorithm = str(EXAMPLES / f"{name}.py")
-    assert not re.search(r"\b_[a-z](?!eplace\b)", Path(algorithm).read_text())  # no private name
+    assert not re.search(r"\b_[a-z]", Path(algorithm).read_text())  # no private name
     check_algorithm(algorithm)
     small = {"steps": 2, "groups_per_step": 2, "group_size": 2, "max_turns": 4, "choose": True}
     policy = pz_agents.train(
         algorithm=algorithm, env="pz/NumberLine-v0", model="mini", out=tmp_path, **small
     )
     assert all(line[stat] > 0 for line in read_metrics(policy.parent / "metrics.jsonl"))
+
+
+def test_guide_quotes_the_examples_as_they_are():
+    guide = (EXAMPLES.parent / "docs/guides/own-algorithm.md").read_text()
+    sources = [(EXAMPLES / f"{name}.py").read_text() for name in ("expert_prefix", "self_distill")]
+    excerpts = re.findall(r"```python\n(?!#)(.*?)```", guide, re.DOTALL)
+    assert len(excerpts) == 3
+    for definition in (part for excerpt in excerpts for part in excerpt.split("\n\n\n")):
+        assert any(definition in source for source in sources)
