@@ -49,7 +49,7 @@ plugins:
         algorithms/exploring.md: algorithms/go-explore.md#directed-exploration
         algorithms/r3l.md: algorithms/language-models.md#r3l
         algorithms/distill.md: algorithms/language-models.md#distillation
-        guides/new-algorithm.md: guides/own-data.md#your-own-algorithm
+        guides/new-algorithm.md: guides/own-algorithm.md
         algorithms/lookahead.md: reference/baselines.md#lookahead
         algorithms/older.md: reference/baselines.md#older-methods
         algorithms/priors.md: guides/priorzero.md#kinds-of-prior
@@ -116,7 +116,8 @@ nav:
       - PriorZero on your own game: guides/priorzero.md
       - The planner: algorithms/planner.md
       - RL for language models: algorithms/language-models.md
-      - Your own data, reward and loss: guides/own-data.md
+      - Your own data and reward: guides/own-data.md
+      - Your own algorithm: guides/own-algorithm.md
       - Go-Explore and directed exploration: algorithms/go-explore.md
   - Runs:
       - Training runs: algorithms/training.md
