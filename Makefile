@@ -38,10 +38,10 @@ $(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/
 	@bash tools/install.sh bench
 	@touch $@
 
-# If ALFWorld cannot be fetched, `run` says that it is left out.
 bench: $(FOR_BENCH)
 	@echo "fetching ALFWorld's games (37 MB), unless they are here"
-	@$(BIN)/pz-envs data get alfworld >/dev/null 2>&1 || true
+	@$(BIN)/pz-envs data get alfworld >/dev/null 2>&1 || \
+		echo "the download failed, so ALFWorld is left out. To see why: $(BIN)/pz-envs data get alfworld"
 	@$(BIN)/pz-bench run --matrix small-grid --suite quickstart --out runs/leaderboards
 	@echo "published, with three seeds and longer training: leaderboards/grid.md"
 	@echo "add your row to that table: $(BIN)/pz-bench add ./my_agent.py"

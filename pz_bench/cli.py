@@ -535,9 +535,11 @@ def doctor(
     for finding in run_checks(runs, quick=quick):
         findings.append(finding)
         if not as_json:
-            say(f"{'ok     ' if finding.ok else 'missing'} {finding.text}")
+            say(f"{finding.state:8} {finding.text}")
     if as_json:
         print_json([finding._asdict() for finding in findings])
+    elif all(finding.ok or finding.optional for finding in findings):
+        say("pz is ready. Install what is optional only if you need it.")
     raise typer.Exit(FAILED if any(finding.fatal for finding in findings) else OK)
 
 

@@ -68,8 +68,9 @@ ANTONYMS = """
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """A task: its observation, its admissible commands and the one that wins."""
+    """A task: the word that it asks about, its observation, its commands and the one that wins."""
 
+    word: str
     text: str
     commands: list[str]
     answer: str
@@ -100,9 +101,9 @@ class WordGame(TextEnv):
         return shuffled[start:stop]
 
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
-        self._task_id = f"{type(self).__name__}/{self.split}/{seed}"
         self._instruction = self.goal
         self._question = self._draw_question(random.Random(seed))
+        self._task_id = f"{type(self).__name__}/{self.split}/{self._question.word}"
         commands = tuple(sorted(self._question.commands))
         return Outcome(self._question.text, score=0.0, admissible_commands=commands)
 
@@ -122,6 +123,7 @@ class Crates(WordGame):
         colour = rng.choice(list(GOODS))
         thing = rng.choice(self._select_split(GOODS[colour]))
         return Question(
+            word=thing,
             text=f"The belt stops. Next: {thing}.",
             commands=list(commands.values()),
             answer=commands[colour],
@@ -138,6 +140,7 @@ class Opposite(WordGame):
         word, antonym, synonym = entry.split("/")
         _, *distractors = other_entry.split("/")
         return Question(
+            word=word,
             text=f"The guard says: {word}.",
             commands=[f"say {choice}" for choice in (antonym, synonym, *distractors)],
             answer=f"say {antonym}",

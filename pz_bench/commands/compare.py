@@ -1,9 +1,9 @@
 """``pz-bench compare A B``: two rows of a table on the instances both played.
 
-A side is named by a row's label (``grpo · tiny``), by its player's name where only one row has it,
-or by the first letters of a cell's id. Nothing is measured: differences are paired on shared
-instances, p-values are those of the intervals' t tests, corrected by Holm's method over the
-environments that the two sides share.
+A side is named by a row's label (``grpo · tiny`` or ``grpo tiny``), by a player or a model that
+only one row has, or by the first letters of a cell's id. Nothing is measured: differences are
+paired on shared instances, p-values are those of the intervals' t tests, corrected by Holm's method
+over the environments that the two sides share.
 """
 
 from __future__ import annotations

@@ -31,25 +31,35 @@ _REQUIREMENTS = {
 
 
 class Finding(NamedTuple):
-    """The result of one check; ``fatal`` when no benchmark can run because of it."""
+    """The result of one check; ``fatal`` when no benchmark can run because of it.
+
+    ``optional``: only some environments or methods need what is missing.
+    """
 
     ok: bool
     text: str
     fatal: bool = False
+    optional: bool = False
+
+    @property
+    def state(self) -> str:
+        """The word before its line."""
+        return "ok" if self.ok else "optional" if self.optional else "missing"
 
 
 def run_checks(runs: Path, *, quick: bool) -> Iterator[Finding]:
     """Yield all findings; unless ``quick``, also try the GPUs, vLLM, Ray and wandb."""
     yield from _check_packages()
     yield _check_folder(runs)
-    yield from _check_environments()
+    yield from (found._replace(optional=not found.ok) for found in _check_environments())
     if quick:
         return
     [machine] = examine(["machine"])
     # The trial of a training is slow; without a GPU, `pz-agents doctor` still makes it.
     training = ["weights"] if machine.state == "ok" else []
     for tried in itertools.chain([machine], examine([*training, "vllm", "ray", "wandb"])):
-        yield Finding(tried.state == "ok", f"{tried.name}: {tried.text}")
+        text = f"{tried.name}: {tried.text}"
+        yield Finding(tried.state == "ok", text, optional=tried.state == "absent")
 
 
 def _check_packages() -> Iterator[Finding]:
@@ -60,7 +70,8 @@ def _check_packages() -> Iterator[Finding]:
         try:
             yield Finding(True, f"{name} {importlib.metadata.version(name)}")
         except importlib.metadata.PackageNotFoundError:
-            yield Finding(False, f"{name}: {install_command(requirement)}")
+            text = f"{name}: {install_command(requirement)}"
+            yield Finding(False, text, optional=requirement != name)  # an extra brings it
 
 
 def _check_folder(runs: Path) -> Finding:

@@ -1,15 +1,24 @@
-"""The cells that a name on the command line means: a row's label, a player, or a cell's id."""
+"""The cells that a name on the command line means: a row, a player, a model, or a cell's id."""
 
 from __future__ import annotations
 
+import fnmatch
 from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 from pz_bench import store
+from pz_bench.cell.contents import locate
 from pz_bench.cell.places import with_paths_of
-from pz_bench.report.content.names import choose_fullest, column_name, find_named_row, label_rows
+from pz_bench.report.content.names import (
+    choose_fullest,
+    column_name,
+    find_named_row,
+    label_rows,
+    model_name,
+)
 from pz_bench.report.content.namesakes import tell_apart
 from pz_bench.store import CellResult
 from pz_envs.errors import ConfigError, did_you_mean
@@ -55,7 +64,7 @@ def find_side(runs: Path, name: str, suite: str | None = None) -> Side:
         cells = (labelled(store.read_cell(folders[cell_id])) for cell_id in ids)
         current = [cell for cell in cells if cell.id in listed or cell.spec.slot not in slots]
         rows = dict(label_rows(tell_apart(current)))
-    labels = find_named_row(rows, name)
+    labels = find_named_row(rows, name) or ([] if begin else _find_by_model(rows, name))
     if len(labels) > 1:
         raise ConfigError(f"`{name}` is several rows; name one: {'; '.join(labels)}")
     if labels:
@@ -73,6 +82,24 @@ def find_side(runs: Path, name: str, suite: str | None = None) -> Side:
         )
     cell = labelled(store.read_result(folders[begin[0]]))
     return Side(f"{cell.title} ({cell.id})", [cell])
+
+
+def _find_by_model(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
+    """Return the labels that are ``name`` without their dots, else those of the rows of a model.
+
+    A model goes by its whole name, by the one that tables show, by the end of that, or by a glob.
+    """
+
+    def has_model(cell: CellResult) -> bool:
+        if (model := cell.spec._named_model) is None:
+            return False
+        shown = model_name(model) or model
+        bare = shown.partition(":")[2] or shown
+        names = (model, shown, bare, bare.rpartition("/")[2])
+        return locate(name) == model or name in names or bool(fnmatch.filter(names, name))
+
+    plain = [label for label in rows if label.replace(" · ", " ") == name]
+    return plain or sorted(label for label, row in rows.items() if any(map(has_model, row)))
 
 
 def _listed(runs: Path, suite: str | None) -> dict[str, store.SuiteCell]:

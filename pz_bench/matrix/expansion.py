@@ -151,7 +151,7 @@ def _needed_environments(matrix: Matrix) -> Iterator[tuple[str, Mapping[str, Any
     """Yield the id and arguments of each environment that the rows and their tests name."""
     _check_size(matrix)
     for number, row in enumerate(matrix.rows):
-        named = [(row.environments, {**matrix.defaults.env_kwargs, **row.env_kwargs})]
+        named = [(row.environments, {**matrix._defaults_of(row).env_kwargs, **row.env_kwargs})]
         named += [(test.environments, dict(test.env_kwargs)) for test in row.tests]
         for patterns, kwargs in named:
             for env in match_environments(patterns, f"{matrix.name}: rows.{number}"):
@@ -287,7 +287,7 @@ def _expand_row(
             ]
             values: dict[str, Any] = {"seeds": matrix.seeds}
             presets = write_out_presets(row.presets, algorithm, env)
-            levels = (matrix.defaults, row, *map(_place_label, adjust))
+            levels = (matrix._defaults_of(row), row, *map(_place_label, adjust))
             given = _merge_levels(algorithm, presets, *levels)
             written = _merge_levels(algorithm, *levels) if row.presets else given
             values |= given

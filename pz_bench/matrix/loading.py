@@ -14,6 +14,7 @@ from pz_agents.config import parse_settings
 from pz_agents.config.files import SUFFIXES, read_settings_file, read_settings_value
 from pz_agents.training.configure.presets import merge_settings
 from pz_bench.matrix.inclusion import include_matrix, remove_matrix
+from pz_bench.matrix.paths import resolve_paths
 from pz_bench.matrix.schema import Matrix, Row
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError, did_you_mean
@@ -55,7 +56,10 @@ def load_matrix(source: str | Mapping[str, Any], overrides: Overrides = ()) -> M
     if not isinstance(source, str):
         return parse_matrix({"name": "adhoc", **source}, overrides, "the matrix")
     path = _locate(source)
-    return parse_matrix({"name": path.stem} | read_settings_file(path), overrides, source)
+    values = read_settings_file(path)
+    if path.parent != BUILT_IN:
+        values = resolve_paths(values, path.parent)
+    return parse_matrix({"name": path.stem} | values, overrides, source)
 
 
 def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -> Matrix:

@@ -148,7 +148,7 @@ def _list_games(matrix: Matrix) -> Iterator[Game]:
                 if covers(p, algorithm, env, None)
             )
             presets = write_out_presets(row.presets, algorithm, env)
-            values = _merge_levels(algorithm, presets, matrix.defaults, row, *adjust)
+            values = _merge_levels(algorithm, presets, matrix._defaults_of(row), row, *adjust)
             if "max_turns" not in values:
                 values["max_turns"] = find_turn_limit(env, values.get("env_kwargs"))
             values |= count_episodes(env, values)

@@ -163,7 +163,7 @@ class Matrix(Settings):
     """The seeds every cell is measured with."""
 
     defaults: CellSettings = CellSettings()
-    """Settings of cells whose row leaves them out."""
+    """Settings of cells whose row leaves them out; the rows of `include` do not get them."""
 
     rows: tuple[Row, ...] = pydantic.Field(min_length=1)
     """Products of algorithms, environments and models; each combination is a cell."""
@@ -176,7 +176,7 @@ class Matrix(Settings):
     """Cells to leave out."""
 
     limits: Limits = Limits()
-    """What all cells may spend together; no cell is started that would go beyond it."""
+    """What all cells may spend together; cells that go beyond it stay pending."""
 
     prices: Mapping[str, Price] = {}
     """Dollars for a million tokens, by glob over models; the most specific glob holds."""
@@ -210,6 +210,10 @@ class Matrix(Settings):
 
     leaderboard: PublishedBoard | None = None
     """Says that `published` has the matrix's own protocol, so that both stand in one table."""
+
+    def _defaults_of(self, row: Row) -> CellSettings:
+        """Return the settings below those of a row."""
+        return CellSettings() if row.included else self.defaults
 
     def _drop_included(self) -> Matrix:
         """Return the matrix without its `included` rows, unless it has no others."""

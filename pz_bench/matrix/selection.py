@@ -231,7 +231,7 @@ def read_options(
             "pz-bench run -a random -e pz/Countdown-v0 -n 5"
         )
     rows = [{"algorithms": agents, "models": models, **row} for row in tasks]
-    values = {"name": suite or "adhoc", "title": "By hand", "rows": rows}
+    values = {"name": suite or "adhoc", "rows": rows}
     made = parse_matrix(values, changes, "the command line")
     return Selection(_with_costs(made, prices, max_usd), by_hand=True, overrides=changes)
 

@@ -7,12 +7,14 @@ no date, no folder of this machine, one order, numbers rounded once.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from pz_bench import store
 from pz_bench.report import _check
 from pz_bench.report.content import headline
 from pz_bench.report.leaderboard import Leaderboard, build, read_training
+from pz_bench.report.prose.lists import listed
 from pz_bench.report.render import episodes
 from pz_bench.report.render.data_files import as_csv, as_json
 from pz_bench.report.render.html import to_html
@@ -44,7 +46,7 @@ def build_suite(runs: Path, name: str, results: Sequence[store.CellResult]) -> L
     """Return a suite's leaderboard from the ``results`` that ``store.load_suite`` has read."""
     suite = store.read_suite(runs, name)
     steps = {cell.id: read_training(store.cell_folder(runs, cell.id)) for cell in results}
-    return build(
+    board = build(
         results,
         name,
         suite.title,
@@ -61,6 +63,10 @@ def build_suite(runs: Path, name: str, results: Sequence[store.CellResult]) -> L
         absent=suite.absent,
         display_names=dict(suite.display_names),
     )
+    if suite.title or not board.environments or not all(cell.added for cell in suite.cells):
+        return board
+    headings = [column.heading for column in board.environments]  # no matrix has named this table
+    return replace(board, title=listed(headings, "environments"))
 
 
 def write(board: Leaderboard, folder: Path) -> list[Path]:

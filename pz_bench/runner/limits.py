@@ -4,7 +4,8 @@ A done cell costs what its files say: tokens at the model's price, or GPU hours.
 costs its estimate, or what it has spent if that is more. A cell is started only while all of that
 and its own estimate fit the limits of the matrix. Estimates can be too low, so running cells are
 stopped as soon as what was really spent reaches a limit; they keep their episodes and stay pending.
-Cells of API models also check the limits before every request: see ``allowance.py``.
+Cells of API models check dollars and tokens before every request (``allowance.py``). They need no
+estimate of these, which may be a hundred times too high, and start while anything is left.
 Cells that other commands measure in the same store count like the command's own.
 """
 
@@ -187,7 +188,8 @@ def gate(
         so_far = spent(runs, job, guess, price, gpu_price, prices)
         if not estimated or (job.spec.trains and not job.trains):  # the costly part is over
             return so_far
-        return Cost(*map(max, so_far, expected(job.spec, guess, price, gpu_price)))
+        most = Cost(*map(max, so_far, expected(job.spec, guess, price, gpu_price)))
+        return most._replace(usd=so_far.usd, tokens=so_far.tokens) if _is_metered(job) else most
 
     def may_not(job: Job) -> str | None:
         if not wanted:
@@ -205,18 +207,33 @@ def gate(
         total = costs if running else {**costs, job.id: cost(job, estimated=True)}
         for unit, limit in wanted.items():
             amount = math.fsum(getattr(part, unit) for part in total.values())
-            if amount > limit * _SLACK and running:
+            is_over = amount > limit * _SLACK
+            is_used_up = amount >= limit and _pays_by_request(job, unit, prices)
+            if is_over if running else is_used_up:
                 return describe_stop(unit, limit)
-            if amount > limit * _SLACK:
+            if is_over:
                 return (
-                    f"with this cell the study would have taken about {amount:,.4g} of "
-                    f"{limit:,.4g} {unit}; raise the limit to go on"
+                    f"with this cell, estimated for max_turns={job.spec.max_turns}, the study "
+                    f"would have taken about {amount:,.4g} of {limit:,.4g} {unit}; raise the limit "
+                    "to go on"
                 )
         if not running:
             active.add(job.id)
         return None
 
     return may_not
+
+
+def _is_metered(job: Job) -> bool:
+    """Return whether a cell's model is behind an API, whose requests are checked one by one."""
+    return job.spec.model in api_models(job.spec)
+
+
+def _pays_by_request(job: Job, unit: str, prices: Mapping[str, Price]) -> bool:
+    """Return whether each request of a cell's model takes some of ``unit``."""
+    price = price_of(job.spec.model, prices)
+    is_priced = price is not None and price.read + price.write > 0
+    return _is_metered(job) and (unit == "tokens" or (unit == "usd" and is_priced))
 
 
 def _as_claimed(runs: Path, job: Job) -> Job:

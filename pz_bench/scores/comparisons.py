@@ -149,13 +149,17 @@ AnyComparison = TypeVar("AnyComparison", bound=Comparison)
 
 
 class Paired(NamedTuple):
-    """What two rows are compared by in one environment, and the seeds behind it."""
+    """What two rows are compared by in one environment, and the seeds behind it.
+
+    ``repeats`` of the instances are further draws of a task that is among them already.
+    """
 
     values: stats.Pair
     seeds: int
     against_seeds: int
     seeds_needed: int
     same_code: bool = True
+    repeats: int = 0
 
     @property
     def can_be_tested(self) -> bool:
@@ -211,10 +215,11 @@ def pair_up(
     if not shared:
         return None
     if is_trained_on_one_game((*left, *right), metric):
-        clusters = None
+        clusters, repeats = None, 0
         sides = [_game_values(side, metric) for side in (left, right)]
     else:
         clusters = [both.origins[instance] for instance in shared]
+        repeats = len(shared) - len({both.first_seeds.get(seed, seed) for seed in shared})
         sides = [np.array([[*map(seed.get, shared)] for seed in side]) for side in rows]
         if len(shared) > 1:  # two seeds cannot show how seeds vary, so their models count as given
             sides = [s if len(s) >= FEWEST_SEEDS else s.mean(axis=0, keepdims=True) for s in sides]
@@ -222,7 +227,7 @@ def pair_up(
         sides[0], sides[1], clusters, _runs(left, len(sides[0])), _runs(right, len(sides[1]))
     )
     needed = max(map(count_needed_seeds, (left, right)))
-    return Paired(values, len(rows[0]), len(rows[1]), needed, is_same_code(left, right))
+    return Paired(values, len(rows[0]), len(rows[1]), needed, is_same_code(left, right), repeats)
 
 
 def is_same_code(*rows: Sequence[CellResult]) -> bool:
@@ -284,7 +289,7 @@ def compare_pairs(pairs: Sequence[Paired], weights: Sequence[float]) -> Comparis
         p_holm=rounded(difference.p),
         improvement=rounded(float(np.dot(improvements, weights))),
         detectable=rounded_or_none(stats.detectable_difference(difference)),
-        instances=sum(pair.values.left.shape[1] for pair in pairs) if is_tested else 1,
+        instances=sum(p.values.left.shape[1] - p.repeats for p in pairs) if is_tested else 1,
         seeds=min(pair.seeds for pair in pairs),
         against_seeds=min(pair.against_seeds for pair in pairs),
         seeds_needed=max(pair.seeds_needed for pair in pairs),

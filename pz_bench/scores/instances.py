@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -12,8 +13,10 @@ import numpy as np
 
 from pz_agents.rollout.failures import select_scored
 from pz_bench import stats
+from pz_bench._legacy.word_tasks import rename_word_task
 from pz_bench.cell import canonical
 from pz_bench.cell.data import normalize_data
+from pz_bench.scores.returns import is_users_game
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_envs import catalog
 from pz_envs.families import EnvRow
@@ -59,13 +62,13 @@ class RowCells(list[CellResult]):
     @cached_property
     def task_ids(self) -> dict[int, str]:
         """Env seed -> its task's id, where it has one."""
-        return {e.env_seed: e.task_id for cell in self for e in cell.episodes if e.task_id}
+        return {e.env_seed: task_of(e) for cell in self for e in cell.episodes if e.task_id}
 
     @cached_property
-    def instances(self) -> dict[int, int]:
-        """Env seed -> the first env seed with the same task, which stands for the instance.
+    def first_seeds(self) -> dict[int, int]:
+        """Env seed -> the first env seed with the same task.
 
-        Where all played one task, as a game is, there is nothing to join: the seeds are its luck.
+        Where all played one task, as a game is, it is empty: the seeds are that game's luck.
         """
         tasks = self.task_ids
         first: dict[str, int] = {}
@@ -74,12 +77,28 @@ class RowCells(list[CellResult]):
         return {seed: first[task] for seed, task in tasks.items()} if len(first) > 1 else {}
 
     @cached_property
+    def instances(self) -> dict[int, int]:
+        """Env seed -> the env seed that stands for its instance, where that is not itself.
+
+        A task that came up again by accident is one instance: in pz's own games, and wherever the
+        episodes go round a list of tasks. Where a game may weigh its tasks, each draw is an
+        instance, and the draws of a task are one cluster of ``origins``.
+        """
+        firsts = self.first_seeds
+        period = math.gcd(*(seed - first for seed, first in firsts.items()))
+        tasks = set(firsts.values())
+        if not period or len({first % period for first in tasks}) == len(tasks):
+            return firsts
+        spec = self[0].spec
+        return {} if "draw" in spec.env_kwargs or is_users_game(spec.env) else firsts
+
+    @cached_property
     def origins(self) -> dict[int, str]:
         """Env seed -> its task's origin. In a single game, or without an id, each has its own."""
         env = self[0].spec.env
         seeds = {episode.env_seed for cell in self for episode in cell.episodes}
         return {
-            seed: f"{env} {origin_of(self.task_ids[seed]) if seed in self.instances else seed}"
+            seed: f"{env} {origin_of(self.task_ids[seed]) if seed in self.first_seeds else seed}"
             for seed in seeds
         }
 
@@ -96,6 +115,11 @@ class RowCells(list[CellResult]):
         return self._means[metric]
 
 
+def task_of(episode: EpisodeRecord) -> str:
+    """Return the id that an episode's task has today."""
+    return rename_word_task(episode.task_id)
+
+
 def find_env_row(cells: Sequence[CellResult]) -> EnvRow:
     """Return the catalogue's row of a column; a wrapped pz id has the metric of that id."""
     row = catalog.find(cells[0].spec.env)
@@ -110,8 +134,8 @@ def scored_episodes(cell: CellResult) -> Sequence[EpisodeRecord]:
 def matrix(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
     """Return [S, I] of ``metric``: seeds in order by instances in order of their env seed.
 
-    A task that a seed played several times is one instance, with the mean of its episodes. NaN
-    where none was played; cells without any episode are left out.
+    An instance that a seed played several times has the mean of its episodes. NaN where none was
+    played; cells without any episode are left out.
     """
     return stats.stack(RowCells.of(cells).means(metric))
 
@@ -201,7 +225,7 @@ def played_tasks(cell: CellResult) -> dict[str, str]:
     data = normalize_data(cell.spec, cell.data)
     files = {f"{FILE_KEY}{name}": digest for name, digest in data.items()}
     good = (episode for episode in cell.episodes if episode.status == "ok")
-    return files | {str(e.env_seed): e.task_id for e in good if not _is_named_by_seed(e)}
+    return files | {str(e.env_seed): task_of(e) for e in good if not _is_named_by_seed(e)}
 
 
 def _is_named_by_seed(episode: EpisodeRecord) -> bool:

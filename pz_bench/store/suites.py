@@ -36,6 +36,9 @@ from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import write_atomic
 
+_UNTITLED = "By hand"
+"""The title that a suite without a matrix had up to 0.10.0."""
+
 _MARKS = (
     *("superseded", "findings", "other_defaults"),
     *("needs_all_columns", "current_data", "included"),
@@ -226,7 +229,8 @@ def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
     )
     kept = [cell for cell in others if joins or cell.added]
     cells = (*kept, *new.cells) if joins else (*new.cells, *kept)
-    return replace(old if by_hand else new, title=new.title or old.title, cells=cells)
+    title = new.title or ("" if old.title == _UNTITLED else old.title)
+    return replace(old if by_hand else new, title=title, cells=cells)
 
 
 def load_suite(runs: Path, name: str) -> list[CellResult]:

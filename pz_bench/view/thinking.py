@@ -127,7 +127,7 @@ def read_thinking(
         title = "the warm start's probabilities"
     elif "head_policy" in columns and "search_policy" not in columns:
         title = "probabilities of the commands"
-    imagined = _text(notes.get("imagined"))
+    imagined = _restore_spaces(_text(notes.get("imagined")), next_observation)
     return Thinking(
         f"search, {sum(visits.values())} visits" if visits else title,
         [_COLUMNS[note] for note in columns] if options else [],
@@ -153,12 +153,31 @@ def _compare_line(notes: Mapping[str, Any], turns: Sequence[tuple[str, str]]) ->
     line, is_followed = [], True
     for index, (command, imagined) in enumerate(planned):
         played, real = turns[index] if index < len(turns) else ("", "")
+        imagined = _restore_spaces(imagined, f"{turns[0][1]}\n{real}")
         is_followed = is_followed and played == command
         verdict = "correct" if _letters(imagined) == _letters(real) else "wrong"
         line.append(
             LineStep(command, imagined, played, real, verdict if is_followed else "not played")
         )
     return line if len(line) > 1 else []
+
+
+def _restore_spaces(imagined: str, real: str) -> str:
+    """Return an imagined observation with the spacing of a real one, which its tokens have lost."""
+    real_lines = real.splitlines()
+    by_letters = {_letters(line): line for line in real_lines}
+    widths = {len(line[::2]) for line in real_lines if line[2:] and not line[1::2].strip()}
+    lines, restored = imagined.split("\n"), []
+    for index, line in enumerate(lines):
+        neighbours = lines[max(index - 1, 0) : index] + lines[index + 1 : index + 2]
+        is_row = len(line) in widths and len(line) in map(len, neighbours)
+        same = by_letters.get(_letters(line), line)
+        if is_row and len(line) not in map(len, real_lines):
+            line = " ".join(line)
+        elif len(same) > len(line):
+            line = same
+        restored.append(line)
+    return "\n".join(restored)
 
 
 def _describe_overruling(notes: Mapping[str, Any]) -> str:

@@ -87,7 +87,7 @@ def test_an_agent_in_a_file_gets_its_row_beside_the_others(here, capsys):
     assert main(["run", "-a", "random", *base]) == 0
     assert main(["run", "-a", "./my_agent.py:MyAgent", *base]) == 0
     printed = capsys.readouterr().out
-    last = printed[printed.rindex("By hand") :]
+    last = printed[printed.rindex("Countdown (with 95 %") :]
     assert " MyAgent " in last
     assert "random" in last
     assert str(here) not in (here / "leaderboards" / "adhoc.json").read_text()
@@ -296,7 +296,7 @@ def test_doctor_says_how_to_get_a_missing_family(here, capsys, monkeypatch):
     assert main(["doctor", "--quick"]) == 0
     lines = [line for line in capsys.readouterr().out.splitlines() if "playable" in line]
     assert len(lines) > 10
-    assert all(": get " in line for line in lines)
+    assert all(line.startswith("optional") and ": get " in line for line in lines)
 
 
 def test_help_imports_neither_the_matrix_nor_torch():

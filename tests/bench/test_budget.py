@@ -95,7 +95,7 @@ def test_a_cell_without_a_price_costs_its_gpu_hours(make_cell):
     assert limits.expected(free, estimate(free), None, 3.0).usd == 0
 
 
-def test_a_cell_is_not_started_when_it_would_go_beyond_the_limit(tmp_path, make_cell):
+def test_api_cell_starts_while_anything_is_left(tmp_path, make_cell):
     price = Price(read=0.0, write=1.0)
     done = keep(tmp_path, make_cell("zeroshot", COUNTDOWN, [1, 0], model=API, tokens=500_000))
     waiting = job_of(make_cell("zeroshot", COUNTDOWN, [], seed=1, episodes=2, model=API))
@@ -106,9 +106,9 @@ def test_a_cell_is_not_started_when_it_would_go_beyond_the_limit(tmp_path, make_
         may_not = limits.gate(tmp_path, jobs, Limits(usd=usd, **others), prices, 0.0)
         return may_not(waiting)
 
-    assert reason(1.0 + 1.01 * own) is None
-    assert "usd; raise the limit" in reason(1.0 + 0.99 * own)
-    assert reason(None) is None
+    assert reason(1.0 + 0.01 * own) is None
+    assert "usd; raise the limit" in reason(1.0)
+    assert reason(None) is reason(None, tokens=11_000_001) is None
     assert "tokens" in reason(None, tokens=1)
 
 
@@ -117,11 +117,11 @@ def test_a_running_cell_holds_back_what_it_is_estimated_to_take(tmp_path, make_c
         job_of(make_cell("zeroshot", COUNTDOWN, [], seed=seed, episodes=2, model=API))
         for seed in (0, 1)
     ]
-    own = limits.expected(jobs[0].spec, estimate(jobs[0].spec), Price(read=0, write=1), 0.0).usd
-    may_not = limits.gate(tmp_path, jobs, Limits(usd=1.5 * own), {"*": Price(read=0, write=1)}, 0.0)
+    own = limits.expected(jobs[0].spec, estimate(jobs[0].spec), None, 0.0).steps
+    may_not = limits.gate(tmp_path, jobs, Limits(steps=1.5 * own), {}, 0.0)
     assert may_not(jobs[0]) is None
     jobs[0].state = "running"
-    assert may_not(jobs[1]) is not None
+    assert "estimated for max_turns=100" in may_not(jobs[1])
     jobs[0].state = "failed"  # it left no files, so it has spent nothing
     assert may_not(jobs[1]) is None
 

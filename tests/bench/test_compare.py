@@ -12,6 +12,7 @@ from pz_bench import stats, store
 from pz_bench.cell import cell_id
 from pz_bench.cli import main
 from pz_bench.commands import adding, compare, status
+from pz_bench.commands.sides import find_side
 from pz_bench.runner.cell_process import Progress
 from pz_envs.errors import ConfigError
 
@@ -254,3 +255,15 @@ def test_add_knows_random_play_by_its_algorithm(make_cell):
     ]
     shown = adding.select_lines(adding.compare_row(cells, "mine"))
     assert [line.against for line in shown] == ["best", "dice"]
+
+
+def test_model_selects_its_row(tmp_path, make_cell):
+    api = "openai:org/big@http://127.0.0.1:1/v1"
+    for algorithm, model in (("zeroshot", api), ("zeroshot", "tiny"), ("react", "tiny")):
+        spec = make_cell(algorithm, "pz/Countdown-v0", [], model=model).spec
+        store.create_cell(tmp_path, spec, {"spec": spec.model_dump(mode="json")})
+    for name in (api, "openai:org/big", "org/big", "big", "*big"):
+        assert find_side(tmp_path, name).label == "zeroshot · openai:org/big"
+    assert find_side(tmp_path, "react tiny").label == "react · tiny"
+    with pytest.raises(ConfigError, match="several rows"):
+        find_side(tmp_path, "tiny")

@@ -63,3 +63,36 @@ def test_too_many_episodes_are_refused():
 
 def test_the_laptop_matrix_keeps_its_cells():
     assert len(expand(load_matrix("laptop"))) == 54
+
+
+def test_defaults_leave_included_rows_alone():
+    defaults = {"train": {"group_size": 4}, "env_kwargs": {"tries": 2}, "max_repeats": 3}
+    matrix = load_matrix({"include": "small-grid", "defaults": defaults, "rows": [ROW]})
+    countdown = [row for row in matrix.rows if row.environments == ("pz/Countdown-v0",)]
+    plain = matrix.model_copy(update={"rows": (countdown[0], countdown[-1])})
+    own, *included = expand(plain)
+    assert (own.max_repeats, own.env_kwargs) == (3, {"tries": 2})
+    bare = plain.model_copy(update={"defaults": load_matrix("small-grid").defaults})
+    assert included == expand(bare)[1:]
+
+
+def test_paths_also_count_from_the_matrix(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    folder = tmp_path / "study"
+    (folder / "random").mkdir(parents=True)
+    for name in ("mine.py", "game.py", "both.py", "rows.csv", "log.txt", "../both.py"):
+        (folder / name).touch()
+    row = {
+        "algorithms": ["./mine.py", "both.py:Agent", "program:python mine.py", "random"],
+        "environments": ["game.py:Game"],
+        "env_kwargs": {"path": "rows.csv"},
+        "agent_kwargs": {"log": "log.txt"},
+        "label": "mine.py",
+    }
+    (folder / "m.json").write_text(json.dumps({"rows": [row]}))
+    [read] = load_matrix("study/m.json").rows
+    mine = f"{folder}/mine.py"
+    assert read.algorithms == (mine, "both.py:Agent", f"program:python {mine}", "random")
+    assert read.environments == (f"{folder}/game.py:Game",)
+    assert read.env_kwargs == {"path": f"{folder}/rows.csv"}
+    assert (read.agent_kwargs, read.label) == (row["agent_kwargs"], "mine.py")

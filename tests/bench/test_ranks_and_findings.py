@@ -56,62 +56,64 @@ def ranks(board):
     return [(row.label, row.rank) for row in board.rows]
 
 
-def test_every_row_has_a_rank_whatever_its_environments_and_seeds(ragged):
-    assert ranks(ragged) == [
-        ("priorzero", 1),
-        ("grpo · tiny", 1),
-        ("unizero", 1),
-        ("zeroshot · tiny", 4),
-        ("expert", None),
-        ("random", None),
-    ]
+def test_only_complete_row_is_not_ranked_first(ragged):
     table = headline(ragged)
-    assert [row[0].text for row in table.rows] == [
-        "1 (tie)",
-        "1",
-        "1 (tie)",
-        "2",
-        *["reference"] * 2,
-    ]
-    assert [cell.text for cell in table.rows[4][2:]] == ["100.0"] * 5
+    assert [row[0].text for row in table.rows] == ["no rank"] * 4 + ["reference"] * 2
+    assert ranks(ragged)[3] == ("zeroshot · tiny", None)
+    assert "No rank: the row lacks a column." in report.to_markdown(ragged)
 
 
-def test_a_page_opens_with_three_sentences_and_says_how_many_seeds_to_add(ragged):
-    lead, training, seeds = findings.opening(ragged)
-    assert lead.startswith("priorzero and unizero tie for first place (too few episodes")
-    assert "; priorzero has 60.0 % over" in lead
+def test_page_opens_with_training_and_seeds_to_add(ragged):
+    training, against_random, seeds = findings.opening(ragged)
     assert "in 1 of 2 comparisons" in training
+    assert against_random == "No trained model is clearly ahead of random play on Zork1."
     assert seeds == "This holds for these trained models only: add 2 seeds to compare algorithms."
-    assert "No trained model is clearly ahead of random play on Zork1." in findings.findings(ragged)
     page = report.to_markdown(ragged)
-    assert page.index(lead) < page.index("| priorzero") < page.index("<details>")
+    assert page.index(training) < page.index("| priorzero") < page.index("<details>")
 
 
 def test_such_a_table_fits_a_terminal_of_80_columns_in_one_piece(ragged):
     console = Console(width=80, file=io.StringIO(), record=True)
     console.print(report.render_terminal(ragged))
-    table = console.export_text().partition("priorzero and")[0]
+    table = console.export_text().partition("The trained models")[0]
     assert table.count("priorzero") == table.count("Sokoban") == 1
 
 
-def test_a_row_with_few_rivals_never_stands_above_one_that_beats_it(cells_of):
-    wins = {
-        "a.py:A": {LINE: 19},
-        "b.py:B": {LINE: 18},
-        "c.py:C": {LINE: 5, COUNTDOWN: 9},
-        "d.py:D": {COUNTDOWN: 8},
-    }
-    assert [row.rank for row in report.build(cells_of(wins), "s").rows] == [1, 1, 3, 3]
+@pytest.mark.parametrize(
+    ("wins", "expected"),
+    [
+        ([{LINE: 9, MATH: 19}, {LINE: 9, MATH: 1}, {LINE: 9}], [1, 2, None]),
+        ([{LINE: 9, MATH: 19}, {LINE: 9, MATH: 1}, {LINE: 20}, {LINE: 0}], [1, 2, None, None]),
+        ([{LINE: 9, MATH: 1}, {COUNTDOWN: 9, LINE: 1}, {MATH: 9, COUNTDOWN: 1}], [None] * 3),
+        ([{LINE: 19}, {LINE: 2, MATH: 20}], [1, 2]),  # nobody is compared in Math
+        ([{LINE: 19}, {LINE: 2}, {MATH: 19}, {MATH: 2}], [1, 2, 1, 2]),
+    ],
+)
+def test_row_that_lacks_a_compared_column_has_no_rank(cells_of, wins, expected):
+    names = [f"{letter}.py:{letter}" for letter in "ABCD"[: len(wins)]]
+    board = report.build(cells_of(dict(zip(names, wins, strict=True))), "s")
+    assert [row.rank for row in sorted(board.rows, key=lambda row: row.label)] == expected
 
 
-def test_rows_that_beat_each_other_in_a_circle_share_a_rank(cells_of):
-    wins = {
-        "a.py:A": {LINE: 9, MATH: 1},
-        "b.py:B": {COUNTDOWN: 9, LINE: 1},
-        "c.py:C": {MATH: 9, COUNTDOWN: 1},
-    }
+def test_ranked_rows_keep_their_mean_beside_a_lacking_row(cells_of):
+    wins = {"a.py:A": {LINE: 9, MATH: 19}, "b.py:B": {LINE: 9, MATH: 1}, "c.py:C": {LINE: 20}}
     board = report.build(cells_of(wins), "s")
-    assert [row.rank for row in board.rows] == [1, 1, 1]
+    assert len(board.shared) == 2
+    assert findings.opening(board)[0].startswith("Among ranked rows, A leads with 70")
+
+
+def test_returns_are_in_no_percentage(make_cell):
+    def toll(name, reward):
+        cell = make_cell(name, LINE, [0] * 20, most=0.0)
+        return replace(cell, episodes=tuple(replace(e, reward=reward) for e in cell.episodes))
+
+    cells = [toll("a.py:Idle", 0.0), toll("b.py:Knock", -0.05)]
+    cells += [make_cell(cell.spec.algorithm, MATH, [0] * 20) for cell in cells]
+    board = report.build(cells, "s")
+    lead = findings.opening(board)[0]
+    assert "a return of 0.0000 on NumberLine" in lead
+    assert "0.0 % on Math" in lead
+    assert "50.0" not in report.to_markdown(board) + report.to_html(board, {})
 
 
 def test_rows_that_cannot_be_told_apart_share_a_rank_and_a_control_has_none(cells_of):
@@ -195,7 +197,7 @@ def test_a_wide_table_has_a_line_for_each_environment_also_in_80_columns(make_ce
     console.print(report.render_terminal(board))
     text = console.export_text()
     assert (text.count("───\n"), text.count("not run  ")) == (1, 1)
-    assert len(text.rpartition("\ntraining ")[2].strip().splitlines()) <= 6
+    assert len(text.rpartition("\ntraining ")[2].strip().splitlines()) <= 7
 
 
 def test_small_table_says_how_many_episodes_would_do(make_cell):

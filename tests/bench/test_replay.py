@@ -193,3 +193,15 @@ def test_fresh_cell_asks_its_served_prior_again(tmp_path, monkeypatch):
         asked.clear()
         assert cli.main([*command, "--fresh", "all"]) == 0
     assert asked
+
+
+@pytest.mark.parametrize(
+    ("imagined", "real", "shown"),
+    [
+        ("#@ \n#$.\nmoves: 2", "# # #\n# @ .\nMoves: 1", "# @  \n# $ .\nmoves: 2"),
+        ("#@ #\n#$.#", "#  #\n#@$#", "#@ #\n#$.#"),
+        ("2 16 4", "   2  16   4", "   2  16   4"),
+    ],
+)
+def test_imagined_board_has_the_real_spacing(imagined, real, shown):
+    assert read_thinking({"imagined": imagined}, "up", real).imagined == shown

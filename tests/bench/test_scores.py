@@ -309,9 +309,29 @@ def test_a_task_that_is_played_again_is_no_other_instance(make_cell):
     assert (found.instances, found.difference) == (5, 0.0)
 
 
-def test_each_task_weighs_the_same_however_often_it_was_played(make_cell):
+def test_unfinished_round_gives_no_task_more_weight(make_cell):
     score = score_of([over_tasks(make_cell("random", COUNTDOWN, [1, 0, 0, 1]), 3)])
     assert (score.value, score.success_rate) == (0.333333, 0.333333)
+
+
+@pytest.mark.parametrize(
+    ("env", "kwargs"), [("pz/WebShop-v0", {"draw": "faithful"}), ("./game.py:Mine", {})]
+)
+def test_weighted_draw_keeps_its_weights(make_cell, env, kwargs):
+    def draw(algorithm, tasks, won, env=env, kwargs=kwargs):
+        cell = make_cell(algorithm, env, [int(task in won) for task in tasks], env_kwargs=kwargs)
+        episodes = (replace(e, task_id=t) for e, t in zip(cell.episodes, tasks, strict=True))
+        return replace(cell, episodes=tuple(episodes))
+
+    tasks = "aabacaadaa"
+    good, poor = draw("expert", tasks, "a"), draw("random", tasks, "b")
+    score = score_of([good])
+    assert (score.value, score.success_rate, score.tasks) == (0.7, 0.7, 4)
+    assert score.low < score_of([make_cell("expert", COUNTDOWN, [1] * 7 + [0] * 3)]).low
+    paired = scores.compare([good], [poor], "success")
+    assert (paired.difference, paired.instances) == (0.6, 4)
+    assert score_of([draw("expert", "abca", "a")]).value == 0.333333  # they go round
+    assert score_of([draw("expert", tasks, "a", COUNTDOWN, {})]).value == 0.25  # by accident
 
 
 def test_the_seeds_of_a_single_game_are_its_instances(make_cell):

@@ -1,7 +1,10 @@
 """The games of the matrix `models`, and what its page says about its cells."""
 
+from dataclasses import replace
+
 import pytest
 
+from pz_bench import report
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.word_games import SPLITS, Crates, Opposite
 from pz_envs.errors import ConfigError
@@ -12,6 +15,27 @@ def test_splits_share_no_word(game, sizes):
     texts = [{game(split).reset(seed=seed)[0] for seed in range(600)} for split in SPLITS]
     assert [len(split) for split in texts] == sizes
     assert len(set().union(*texts)) == sum(sizes)
+
+
+@pytest.mark.parametrize("game", [Crates, Opposite])
+def test_equal_questions_have_one_id(game):
+    starts = [game("test").reset(seed=seed) for seed in range(100)]
+    pairs = {(text, info["task_id"]) for text, info in starts}
+    assert len(pairs) == len(dict(pairs)) == len({name for _, name in pairs}) < 40
+
+
+def test_old_cell_pairs_with_a_new_one(make_cell):
+    def play(algorithm, name):
+        cell = make_cell(algorithm, "pz_bench.word_games:Crates", [1, 0, 0, 0] * 25)
+        episodes = (replace(e, task_id=name(e.env_seed)) for e in cell.episodes)
+        return replace(cell, episodes=tuple(episodes))
+
+    old = play("a.py:Old", "Crates/test/{}".format)
+    new = play("b.py:New", lambda seed: Crates("test").reset(seed=seed)[1]["task_id"])
+    [first], [second] = (row.scores for row in report.build([old, new], "s").rows)
+    assert first == second
+    assert (first.status, first.value) == ("ranked", 0.25)
+    assert first.tasks <= 36
 
 
 def test_unknown_split_is_refused():

@@ -7,7 +7,7 @@ A new field goes at the end of its class and has a default.
 from __future__ import annotations
 
 import fnmatch
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 
@@ -594,6 +594,10 @@ class Leaderboard:
         """The environments that have cells, then the unselected ones."""
         return (*self.environments, *self.unselected)
 
+    def has_percent_mean(self, names: Sequence[str]) -> bool:
+        """Return whether these columns have a mean in percent; scaled returns are no percentage."""
+        return len(names) > 1 and not any(self.column(name).returns for name in names)
+
     @property
     def _has_standing(self) -> bool:
         """Whether the page opens with a published table."""
@@ -635,8 +639,10 @@ class Leaderboard:
 
     @property
     def averaged_families(self) -> list[str]:
-        """Families that have a mean of their own in some row."""
-        return list(dict.fromkeys(mean.family for row in self.rows for mean in row.families))
+        """Families that have a mean of their own in some row, unless it is of returns."""
+        scaled = {column.family for column in self.environments if column.returns}
+        means = (mean for row in self.rows for mean in row.families if mean.family not in scaled)
+        return list(dict.fromkeys(mean.family for mean in means))
 
     @property
     def families(self) -> tuple[str, ...]:

@@ -362,7 +362,7 @@ def is_pairwise(board: Leaderboard) -> bool:
 
 def _overall(board: Leaderboard) -> tuple[list[Header], list[list[Cell]]]:
     """Return the head of the macro mean and each row's cell, or no column at all."""
-    if len(board.shared) < 2:
+    if not board.has_percent_mean(board.shared):
         return [], [[] for _ in board.rows]
     is_whole = len(board.shared) == len(board.columns)
     names = ", ".join(board.short_names[name] for name in board.shared)

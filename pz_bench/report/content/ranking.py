@@ -4,9 +4,9 @@ Two rows are compared by their macro means over the environments that both have 
 enough training seeds. A row's rank is 1 plus the number of rows that are clearly ahead of it,
 directly or through other rows; the p-values are corrected over all pairs. So rows that cannot be
 told apart share a rank, and none ranks above a rival with a higher mean. Where no learner has
-enough seeds, the trained models are ranked instead. A row of ``pz-bench add`` is ranked only once
-it has every column, so that a choice of columns neither lifts it nor reorders the published rows.
-No row is ranked while it has a pending cell.
+enough seeds, the trained models are ranked instead. A row has no rank if it lacks a column in which
+its rivals are compared: it could not lose there. A row of ``pz-bench add`` needs every published
+column. No row is ranked while it has a pending cell.
 """
 
 from __future__ import annotations
@@ -67,11 +67,32 @@ def _deciding(row: Row, *, models_only: bool) -> dict[str, Score]:
     return {name: s for name, s in finished(row).items() if models_only or not s.seeds_needed}
 
 
+def find_lacking(rows: Sequence[Row]) -> set[str]:
+    """Return the labels of the competing rows that lack a column in which rivals are compared.
+
+    Two rows are rivals if they share a column. A column that only one row has decides no rank.
+    """
+    models_only = is_of_models_only(rows)
+    played = {
+        row.label: frozenset(_deciding(row, models_only=models_only))
+        for row in rows
+        if row.competes
+    }
+    counts = Counter(name for names in played.values() for name in names)
+    compared = {frozenset(name for name in names if counts[name] > 1) for names in played.values()}
+    return {
+        label
+        for label, names in played.items()
+        if any(names & others and others - names for others in compared)
+    }
+
+
 def shared_environments(
     rows: Sequence[Row], environments: Sequence[Environment]
 ) -> list[Environment]:
-    """Return the environments on which every pair of rows is compared; none if pairs differ."""
-    scored = [row for row in rows if finished(row) and not row.earlier_tasks]
+    """Return the environments on which all ranked rows are compared; none if pairs differ."""
+    lacking = find_lacking(rows)
+    scored = [r for r in rows if finished(r) and not r.earlier_tasks and r.label not in lacking]
     played = [finished(row) for row in [row for row in scored if row.competes] or scored]
     counts = Counter(name for names in played for name in names)
     if any(1 < count < len(played) for count in counts.values()):
@@ -95,8 +116,12 @@ def rank_rows(
     models_only = is_of_models_only(rows)
     table = [row for row in rows if row.competes and finished(row)]
     counted = {row.label: _deciding(row, models_only=models_only) for row in table}
-    incomplete = _find_incomplete(table, lines)
-    table = _order([row for row in table if row not in incomplete], counted, environments)
+    lacking = find_lacking(rows)
+    unranked = _find_incomplete(table, lines) | lacking
+    if lacking and len(table) - len(unranked) == 1:  # it would be first, whatever it scored
+        unranked = set(counted)
+    incomplete = [row for row in table if row.label in unranked]
+    table = _order([row for row in table if row.label not in unranked], counted, environments)
     tests = _test_pairs(table, counted, lines, environments, listed)
     comparisons = tuple(test.comparison for test in tests)
     table = _rank(table, comparisons, has_standing=bool(shared) and len(table) > 1)
@@ -122,8 +147,8 @@ def rank_rows(
     )
 
 
-def _find_incomplete(rows: Sequence[Row], lines: Mapping[str, Line]) -> list[Row]:
-    """Return the rows with a pending cell, and those of ``add`` that lack a published column."""
+def _find_incomplete(rows: Sequence[Row], lines: Mapping[str, Line]) -> set[str]:
+    """Return the labels of rows with a pending cell, and of added ones that lack a column."""
     added, pending = set(), set()
     for row in rows:
         for cell in itertools.chain.from_iterable(lines[row.label].values()):
@@ -132,11 +157,7 @@ def _find_incomplete(rows: Sequence[Row], lines: Mapping[str, Line]) -> list[Row
             if cell.status == "partial":
                 pending.add(row.label)
     published = {name for row in rows if row.label not in added for name in finished(row)}
-    return [
-        row
-        for row in rows
-        if row.label in pending or (row.label in added and published - finished(row).keys())
-    ]
+    return pending | {r.label for r in rows if r.label in added and published - finished(r).keys()}
 
 
 def _order(

@@ -51,7 +51,7 @@ _MISSING = Cell(ABSENT, kind="missing")
 
 
 def aggregates(board: Leaderboard) -> Table:
-    """Return what is known of complete rows over the whole suite; empty for one environment."""
+    """Return what is known of complete rows over the whole suite, if that has a mean in percent."""
     heads = (
         Header("Algorithm · model"),
         Header("Macro mean", "Each family counting once, percent", "score-macro"),
@@ -70,6 +70,7 @@ def aggregates(board: Leaderboard) -> Table:
         )
         for row in board.rows
         if row.aggregate is not None
+        and board.has_percent_mean([c.name for c in board.environments])
     )
     width = len(heads) if any(row.standing for row in board.rows) else len(heads) - 2
     return Table(heads[:width], tuple(line[:width] for line in lines))
@@ -286,7 +287,7 @@ def families(board: Leaderboard) -> Table:
     lines = []
     for row in board.rows:
         means = {mean.family: mean for mean in row.families}
-        if means:
+        if means and names:
             lines.append((row_label(row), *(mean_cell(means.get(name)) for name in names)))
     heads = (Header(titles[name], "Mean of its environments", f"score-{name}") for name in names)
     return Table((Header("Algorithm · model"), *heads), tuple(lines))

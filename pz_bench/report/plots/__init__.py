@@ -81,7 +81,7 @@ def plotted_environments(board: Leaderboard) -> Sequence[Environment]:
 
 def _list_plots(board: Leaderboard) -> Iterator[tuple[str, Plot]]:
     columns = plotted_environments(board)
-    groups: list[Group] = [None] if len(board.shared) > 1 else []
+    groups: list[Group] = [None] if board.has_percent_mean(board.shared) else []
     groups += [*board.averaged_families, *columns]
     if scored := [group for group in groups if _bars(board, group)]:
         yield "scores", _plot_bars(_bars_figure, board, scored)

@@ -21,7 +21,8 @@ def definitions(board: Leaderboard) -> list[tuple[str, str, str]]:
         f"with {scores.FEWEST_SEEDS} or more training seeds; where no learner has so many, the "
         "trained models are compared. Rows are ordered by how many others are clearly ahead "
         "of them, with p corrected over all pairs. Rows that cannot be told apart share a rank, "
-        "and the next has the next number. Controls and references have none."
+        "and the next has the next number. Controls and references have none. Nor has a row "
+        "that lacks an environment in which its rivals are compared."
     )
     families = []
     for family in board.families:
@@ -51,9 +52,9 @@ def define_scores(board: Leaderboard) -> list[str]:
 
 def _statistics(board: Leaderboard) -> list[str]:
     return [
-        "All rows and seeds of an environment play the same instances. A task that was played "
-        "several times is one instance, and ALFWorld's games of one task configuration are one "
-        "cluster.",
+        "All rows and seeds of an environment play the same instances. A task that came up again "
+        "by accident is one instance. With a weighted draw, as a user's game may have, each draw "
+        "counts. A task's draws are one cluster, and so are ALFWorld's games of one configuration.",
         "Scores of 0 or 1 have Wilson intervals, with the trials divided by the design effect. "
         f"Other means have a bootstrap over seeds and clusters ({board.resamples} replicates), and "
         "a trained row in a single game has Student's interval over its seeds.",

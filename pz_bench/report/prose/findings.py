@@ -10,7 +10,7 @@ from pz_bench.report.content.board import Lead, Leaderboard, Row
 from pz_bench.report.content.cells import points_text, write_gap, write_share
 from pz_bench.report.content.means import finished, is_random, macro_mean
 from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY, UnequalStart
-from pz_bench.report.content.ranking import is_of_models_only
+from pz_bench.report.content.ranking import find_lacking, is_of_models_only
 from pz_bench.report.prose.lists import listed, name_places
 from pz_bench.report.prose.sample_size import count_rank_tests, describe_shortage, find_shortage
 from pz_bench.report.prose.standings import describe_places
@@ -20,6 +20,7 @@ from pz_bench.texttable import count, percent
 
 _MOST_SENTENCES = 3
 _MOST_LEADS = 2
+_MOST_RESULTS = 3
 
 
 def opening(board: Leaderboard) -> list[str]:
@@ -38,13 +39,13 @@ def further_findings(board: Leaderboard) -> list[str]:
         return list(filter(None, [missing(board)]))
     said = opening(board)
     if board.parts and board.answer:  # each table has its own ranks
-        said += [_lead(board, lead) for lead in board.leads]
+        said += _list_leads(board)
     return [sentence for sentence in findings(board) if sentence not in said]
 
 
 def findings(board: Leaderboard) -> list[str]:
     """Return who leads, what training changed and what is missing, the most important first."""
-    leads = [_lead(board, lead) for lead in board.leads[:_MOST_LEADS]] or _without_rivals(board)
+    leads = _list_leads(board) or _without_rivals(board)
     sentences = (
         *leads[:1],
         *_own_algorithms(board),
@@ -69,6 +70,11 @@ def seeds_note(board: Leaderboard) -> str:
     return f"A score of under {FEWEST_SEEDS} training seeds is in no rank or verdict; {add}."
 
 
+def _list_leads(board: Leaderboard) -> list[str]:
+    among = "Among ranked rows, " if find_lacking(board.rows) else ""
+    return [among + _lead(board, lead) for lead in board.leads[:_MOST_LEADS]]
+
+
 def _lead(board: Leaderboard, lead: Lead) -> str:
     names = board.row_names
     row = next(row for row in board.rows if row.label == lead.row)
@@ -83,6 +89,8 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
         )
         reason = f" ({shortage})" if shortage else ""
         return f"{tied} tie for first place{reason}; {row.name} has {result}{tail}."
+    if lead.environments[1:] and not board.has_percent_mean(lead.environments):
+        return f"{row.name} leads with {result}, ahead of {names[lead.against]}{tail}."
     margin = _margin(board, lead, lead.environments)
     return f"{row.name} leads with {result}, {margin} over {names[lead.against]}{tail}."
 
@@ -113,7 +121,14 @@ def _higher_control(board: Leaderboard, row: Row, lead: Lead) -> str:
 
 
 def _result(board: Leaderboard, row: Row, mean: float, environments: Sequence[str]) -> str:
-    """Return a row's mean and where it has it; in one game the points that the table shows."""
+    """Return a row's mean and where it has it; in one game the points that the table shows.
+
+    Where a column shows returns, there is no mean in percent, and each result stands alone.
+    """
+    if environments[1:] and not board.has_percent_mean(environments):
+        values = {name: finished(row)[name].value or 0.0 for name in environments}
+        results = [_result(board, row, value, [name]) for name, value in values.items()]
+        return listed(results, "results that have no common unit", _MOST_RESULTS)
     names = listed([board.short_names[name] for name in environments], "environments", 2)
     columns = [board.column(name) for name in environments]
     of_points = " of the maximum" * any(column.family == "jericho" for column in columns)

@@ -19,6 +19,7 @@ from pz_bench.report.content.cells import CHANGED, NO_RESULT, TRAINED_ON, return
 from pz_bench.report.content.game_tables import points_notes
 from pz_bench.report.content.headline import HIGHEST, explain_search, is_pairwise, shows_success
 from pz_bench.report.content.names import EARLIER_MARK
+from pz_bench.report.content.ranking import find_lacking
 from pz_bench.report.prose.findings import list_doubted, opening, seeds_note
 from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places, shorten_lists
 from pz_bench.report.prose.protocol import how_played
@@ -125,6 +126,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     searched = {s.environment for s in shown if s.searched is not None and not s.imagined_steps}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
     remarks = (remark for remark in board.warnings if isinstance(remark, OtherDefaults))
+    tables = map(board.select, board.parts) if board.parts else [board]
     other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
     texts = (
         (seeds_note(board), any(score.seeds_needed for score in shown)),
@@ -132,6 +134,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
             f"Tie: {describe_ties(board) or 'not clearly apart'}.",
             any(row.ties for row in _shown_rows(board)),
         ),
+        ("No rank: the row lacks a column.", any(find_lacking(table.rows) for table in tables)),
         (f'"{NO_RESULT}" marks a score without episodes.', any(map(_has_no_result, shown))),
         (trained_on, is_trained_on),
         (
@@ -165,7 +168,7 @@ def _return_ranges(columns: Sequence[Environment]) -> Iterator[str]:
         if returns := column.returns:
             lowest, highest = (return_text(end, returns) for end in returns)
             yield (
-                f"{column.heading}: in means and comparisons, 0 % is the lowest return of an "
+                f"{column.heading}: in ranks and comparisons, 0 % is the lowest return of an "
                 f"episode ({lowest}) and 100 % the highest ({highest})."
             )
 
