@@ -41,9 +41,9 @@ from pz_agents.algorithms.credit import (
 from pz_agents.algorithms.losses import Loss, Tokens
 from pz_agents.algorithms.rows import TrainRow, rewards_of, rows_of, shared_turns
 from pz_agents.prompting.reflect_retry import SCRIPTED, RetryOptions, pivot_of, reflect_retry
-from pz_agents.types import Trajectory, drop_untold, reached_limit
+from pz_agents.types import REPLAY, Trajectory, drop_untold, reached_limit
 
-EXPLORE = ("base", "retry", "fill")
+EXPLORE = ("base", "retry", "fill", REPLAY)
 META = ("reflection", "guided")
 
 

@@ -12,6 +12,7 @@ from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
 from pz_agents.llm_rl.collector import env_factory, needs_prompted_agent
 from pz_agents.llm_rl.environments import list_environments
+from pz_agents.llm_rl.returns import check_returns
 from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
@@ -41,6 +42,7 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
         check_helper_model(name, model)
     check_model(settings.model)
     check_environments(settings, plays=plays)
+    check_returns(settings, plays=plays)
     for line in describe_cut_rows(settings, settings.model, plays=plays):
         warn_once(line)
 

@@ -19,14 +19,17 @@ from typing import TYPE_CHECKING, Any, Literal
 import numpy as np
 
 from pz_agents.algorithms import Algorithm, imitates, load_algorithm
+from pz_agents.algorithms.returning import count_scout_turns, has_returned
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.env import DataEnv, Questions
 from pz_agents.data.mixture import ORDERED, Mixture, Split, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
 from pz_agents.llm_rl.environments import RunEnv, deal_task, list_environments
+from pz_agents.llm_rl.returns import Returns, check_returns
 from pz_agents.llm_rl.run_state import RunState
 from pz_agents.policy_records.play import PlayRecord, record_of_settings
+from pz_agents.prompting.reflect_retry import RetryOptions, pivot_of
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots
@@ -35,7 +38,7 @@ from pz_agents.rollout.request_log import count_without_call, floor_stopped
 from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options
-from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
+from pz_agents.types import COPIES, REPLAY, Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs.catalog import count_tasks, families
 from pz_envs.seeding import derive_seed
 
@@ -80,6 +83,10 @@ class Player:
         self.record = record_of_settings(settings.resolved())
         self.environments = list_environments(settings)
         self.state = RunState(self.algorithm, self.options, model, settings.seed)
+        self._returns: Returns | None = None
+        if settings.return_to_states and check_returns(settings, plays=False):
+            self._returns = Returns(settings, self.algorithm, self.options, self.state)
+            self.algorithm = self.algorithm._replace(credit=self._returns.credit)
         self.agent = self._agent(evaluation=False)
         self._is_agent_closed = False
         # Kept for the whole run, so that a file that changes meanwhile changes no draw.
@@ -98,12 +105,20 @@ class Player:
     def _close_environments(self) -> None:
         for kept in self._kept.values():
             kept.close()
+        if self._returns is not None:
+            self._returns.close()
+
+    def make_record(self) -> PlayRecord:
+        """Return how the policy plays outside training, now."""
+        stop_scores = {} if self._returns is None else self._returns.find_stop_scores()
+        return self.record.model_copy(update={"stop_scores": stop_scores})
 
     def _make_env(self, split: Literal["train", "eval"], environment: RunEnv) -> Any:
         return env_factory(self.settings, self.agent, split, self._mixture, environment)
 
     def _agent(self, *, evaluation: bool) -> Any:
-        play = self.record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
+        record = self.make_record() if evaluation else self.record
+        play = record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
         load = partial(self.state.load_agent, training=not evaluation)
         agent = load_run_agent(self.settings, self.policy, play, load)
         if self.settings.agent == "tools":
@@ -138,9 +153,7 @@ class Player:
         for place in range(size) if places is None else places:
             index = deal_task(weights, number, place, size)
             name, seed = self.environments[index].env, _task_seed(settings, number, place)
-            tasks.setdefault(index, []).append(
-                Task(name, seed, f"batch{number:06d}/task{place:04d}")
-            )
+            tasks.setdefault(index, []).append(Task(name, seed, _group_id(number, place)))
         played = [
             episode
             for index, own in tasks.items()
@@ -174,6 +187,8 @@ class Player:
             if isinstance(self.agent, FrozenAgent):  # the algorithm needs the ZeroShot itself
                 agent = self.agent.learner.restore(self.agent.state, training=True)
                 context = replace(context, agent=stack.enter_context(agent))
+            if self._returns is not None:
+                return self._returns.play(context, tasks, _group_id(step, 0))
             return list(self.algorithm.program(context, tasks))
 
     def metrics_by_env(self, episodes: Sequence[Trajectory]) -> dict[str, float]:
@@ -370,8 +385,6 @@ def load_run_agent(
 
 def needs_prompted_agent(settings: TrainSettings) -> bool:
     """Return whether the algorithm writes prompts or replies itself, through a ``ZeroShot``."""
-    from pz_agents.prompting.reflect_retry import RetryOptions
-
     options = algorithm_options(settings)
     has_teacher = imitates(settings.algorithm) or hasattr(options, "teacher_model")
     return has_teacher or isinstance(options, RetryOptions)
@@ -397,6 +410,10 @@ def take_precision(
         from pz_agents.learner.devices import autocast_type
 
         model.autocast = autocast_type(settings.precision or "auto", model.network.device)
+
+
+def _group_id(number: int, place: int) -> str:
+    return f"batch{number:06d}/task{place:04d}"
 
 
 def _task_seed(settings: TrainSettings, number: int, place: int) -> int:
@@ -441,7 +458,9 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
     """Return means over the step's episodes; a failed one counts as reward 0, no success.
 
     Where a program also retries and reflects, the means are over its first attempts alone.
-    ``episodes`` counts all that were played, retries and rejected groups too.
+    ``reward`` and ``success`` are also only of those that began at the game's start.
+    ``episodes`` counts all that the model played, retries and rejected groups too, and
+    ``played_turns`` all turns that were sent to the game.
     ``invalid_actions`` is the share of actions that were refused.
 
     ``cut_replies`` is the share of replies that ended at their greatest length, ``truncated`` that
@@ -451,13 +470,18 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
     ``tool_calls`` are those of an episode, and ``tool_errors`` is the share of them that raised.
     """
     first = [item for item in trajectories if item.kind == "base"]
+    whole = [item for item in first if not has_returned(item)]
+    played = [item for item in trajectories if not item.kind.endswith(COPIES)]
     steps = [step for item in trajectories for step in item.steps]
     versions = [sample.version for step in steps for sample in step.samples]
     metrics = {
-        "episodes": float(sum(not item.kind.endswith("reflection") for item in trajectories)),
-        "reward": _mean([item.reward for item in first]),
-        "reward_std": float(np.std([item.reward for item in first] or [0.0])),
-        "success": _mean([float(item.success) for item in first]),
+        "episodes": float(sum(item.kind != REPLAY for item in played)),
+        "played_turns": float(
+            sum(len(item.steps) - pivot_of(item) + count_scout_turns(item) for item in played)
+        ),
+        "reward": _mean([item.reward for item in whole]),
+        "reward_std": float(np.std([item.reward for item in whole] or [0.0])),
+        "success": _mean([float(item.success) for item in whole]),
         "turns": _mean([float(len(item.steps)) for item in first]),
         "sampled_tokens": float(sum(item.sampled_tokens for item in trajectories)),
         "cut_replies": share_cut(first),

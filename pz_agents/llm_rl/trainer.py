@@ -33,7 +33,7 @@ from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step
 from pz_agents.models import load_model, starting_model
-from pz_agents.policy_records.play import record_of_settings, write_play_record
+from pz_agents.policy_records.play import write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, episode_key
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.evaluate import MAX_EPISODES
@@ -480,7 +480,7 @@ class LanguageModelTrainer(Trainer):
     def save(self, folder: Path) -> None:
         """Write the policy, the state, the optimizer, the counters, and the unused episodes."""
         self.learner.save_model(folder / "policy", self.policy.save)
-        write_play_record(folder / "policy", record_of_settings(self.settings.resolved()))
+        write_play_record(folder / "policy", self.collector.make_record())
         self.state.write(folder)
         (folder / "optimizer").mkdir()
         saved = self.learner.checkpoint(folder)

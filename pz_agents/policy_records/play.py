@@ -99,6 +99,9 @@ class PlayRecord(Settings):
     origins: Mapping[str, Origin] = {}
     """The user's files among ``environments`` and ``files``, by the path that these give."""
 
+    stop_scores: Mapping[str, float] = {}
+    """By a task's id, the best score that training found. The policy ends an episode there."""
+
     def agent_kwargs(self, *, on_file: bool = False, evaluation: bool = False) -> dict[str, Any]:
         """Return the arguments of the agent ``zeroshot`` that the record decides.
 
@@ -112,6 +115,7 @@ class PlayRecord(Settings):
             "choose": self.choose,
             "max_new_tokens": self.max_new_tokens,
             "temperature": self.eval_temperature if evaluation else self.temperature,
+            "stop_scores": dict(self.stop_scores) or None,
         }
         return {name: value for name, value in values.items() if value is not None}
 
@@ -224,7 +228,8 @@ def write_play_record(folder: Path, record: PlayRecord) -> None:
     names = (*(place for place in places if place.endswith(".py")), *record.files)
     found = {name: record.origins.get(name) or _find_origin(name) for name in names}
     origins = {name: origin.model_dump() for name, origin in found.items() if origin}
-    values = {FORMAT_KEY: FORMAT_VERSION, **record.model_dump(mode="json", exclude={"origins"})}
+    unset = {"origins"} if record.stop_scores else {"origins", "stop_scores"}
+    values = {FORMAT_KEY: FORMAT_VERSION, **record.model_dump(mode="json", exclude=unset)}
     values |= {"origins": origins} if origins else {}
     write_atomic(folder / FILE, json.dumps(values, indent=1, sort_keys=True) + "\n")
 

@@ -52,7 +52,7 @@ from pz_agents.prompting.conversation import (
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Ids, Sample, Trajectory, Turn
 from pz_envs._thoughts import drop_thoughts
-from pz_envs.catalog import find, make_env, missing, rows
+from pz_envs.catalog import families, find, make_env, missing, rows
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.families import EnvRow
 from pz_envs.replies import parse_reply
@@ -99,6 +99,7 @@ class ZeroShot(CallableAgent):
             commands' summed log-probs, with any backend that can ``score``. Log-probs are those of
             this restricted policy. Where the environment lists no commands the reply is free.
             ``"think"`` has a free thought before the command, within ``max_new_tokens``.
+        stop_scores: by a task's id, the score at which the agent ends an episode.
 
     Raises:
         ConfigError: an argument is out of range, or there is no such template.
@@ -108,6 +109,7 @@ class ZeroShot(CallableAgent):
     needs_admissible_commands = True
     _on_action: Callable[[Action], None] | None = None
     _thinks = False
+    _stop_scores: Mapping[str, float] | None = None
 
     def __init__(
         self,
@@ -119,6 +121,7 @@ class ZeroShot(CallableAgent):
         top_p: float = 1.0,
         top_k: int = 0,
         choose: bool | Literal["whole", "think"] = False,
+        stop_scores: Mapping[str, float] | None = None,
     ) -> None:
         try:
             choose = read_choose(choose or False)
@@ -148,6 +151,8 @@ class ZeroShot(CallableAgent):
         self._max_new_tokens = max_new_tokens
         self._top_p = top_p
         self._top_k = top_k
+        if stop_scores:
+            self._stop_scores = stop_scores
         self._commands: CommandChoices | None = None
         if choose == "think":
             _check_can_think(model, max_new_tokens)
@@ -162,6 +167,14 @@ class ZeroShot(CallableAgent):
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         """Return one action a turn, sampled with the turn's own seed."""
+        if not self._stop_scores:
+            return self._sample_actions(turns)
+        stops = [_find_stop(turn, self._stop_scores) for turn in turns]
+        playing = [turn for turn, stop in zip(turns, stops, strict=True) if stop is None]
+        actions = iter(self._sample_actions(playing) if playing else ())
+        return [stop or next(actions) for stop in stops]
+
+    def _sample_actions(self, turns: Sequence[Turn]) -> list[Action]:
         prompts = [self._prompt(self._begin(turn), turn) for turn in turns]
         requests = [
             self._request(self._read_prompt(turn, prompt), turn.seed, self._choices(turn))
@@ -304,6 +317,14 @@ class ZeroShot(CallableAgent):
         if self._on_action is not None:
             self._on_action(action)
         return action
+
+
+def _find_stop(turn: Turn, stop_scores: Mapping[str, float]) -> Action | None:
+    """Return the action that ends an episode, if it has reached its task's stop score."""
+    if turn.info["score"] < stop_scores.get(turn.info["task_id"], math.inf):
+        return None
+    family = families().get(turn.episode.env.family) if turn.episode.env else None
+    return Action((family and family.stop_command) or "", stop=True)
 
 
 def _check_can_think(model: LanguageModel, max_new_tokens: int) -> None:

@@ -5,6 +5,8 @@ then one user message a turn, in the words of the family's ``Prompt``. ``coached
 reply, and names the format after an invalid action. ``native`` is for pretrained chat models: it
 leaves thinking to the model, and shows no example and no old list. ``brief`` is for models that
 learn a game by examples: the instruction once, then observations, with bare commands as replies.
+``recent`` is for learning one game's route: the ends of the last two observations, and the command
+between them.
 ``compact`` is for ``tiny``: the observation, the commands by number, nothing else, and each turn on
 its own; a model that small cannot copy a command, but it can choose one. A template never sees a
 score, a walkthrough or anything else the player may not.
@@ -124,6 +126,7 @@ TEMPLATES: Mapping[str, Template] = {
     for template in (
         Template("chat", system="{system}", by_family=True, history=-1),
         Template("brief", system="{instruction}", commands="", bare=True),
+        Template("recent", commands="", bare=True, history=1, observation_chars=100),
         Template("compact", numbered=True, history=0, observation_chars=120, commands_chars=120),
         Template("coached", _WITH_EXAMPLE, by_family=True, history=-1, correction=_CORRECTION),
         Template(

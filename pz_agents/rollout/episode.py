@@ -19,11 +19,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, Protocol
 
 from pz_agents.errors import Failure
 from pz_agents.models.records import Noted, collect_records
 from pz_agents.types import Action, Episode, Step, Trajectory, Truncation, Turn
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import Info, TextEnv, pay_at_cut
@@ -65,6 +66,19 @@ class Limits:
                 raise ConfigError(f"Limits.{name} must be positive and finite; got {value!r}")
 
 
+class Watch(Protocol):
+    """Looks at the game after each turn of an episode, and may end the episode."""
+
+    def note(
+        self, env: TextEnv, reply: str, result: tuple[str, float, bool, bool, Info]
+    ) -> Mapping[str, Any]:
+        """Return notes for the step that ``reply`` has led to; it runs in the game's thread."""
+
+    def find_ending(self, steps: Sequence[Step]) -> Truncation:
+        """Return why the episode ends after ``steps``, or an empty string."""
+
+
+@added_from("watch")
 @dataclass(frozen=True, slots=True, eq=False)
 class Resume:
     """Where an episode begins that goes on from the middle of an earlier one.
@@ -73,12 +87,14 @@ class Resume:
     observation: what was seen there.
     snapshot: the environment's state there; None: the steps' actions are sent again and every
         observation is compared.
+    watch: follows the episode from there on.
     Where what is seen differs, the episode begins at its start instead, without ``steps``.
     """
 
     steps: tuple[Step, ...]
     observation: str
     snapshot: bytes | None = None
+    watch: Watch | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +135,10 @@ class LiveEpisode:
     repeats: int = 0
     cut_by_game: bool = False
 
+    @property
+    def _watch(self) -> Watch | None:
+        return None if self.spec.resume is None else self.spec.resume.watch
+
     def begin(self, observation: str, info: Mapping[str, Any], resumed: bool) -> None:
         """Take the first thing seen; if ``resumed``, after the steps that the spec resumes."""
         if resumed and self.spec.resume is not None:
@@ -132,6 +152,8 @@ class LiveEpisode:
         """Add the step that ``action`` led to."""
         action = self.action
         assert action is not None
+        if self._watch is not None:
+            action = replace(action, notes={**action.notes, **self.slot.take_notes()})
         self._add(
             Step(
                 observation=self.observation,
@@ -185,7 +207,9 @@ class LiveEpisode:
             return "time"
         if self.invalid_streak >= limits.invalid_streak:
             return "invalid"
-        return "repeats" if self.repeats >= limits.repeats else ""
+        if self.repeats >= limits.repeats:
+            return "repeats"
+        return "" if self._watch is None else self._watch.find_ending(self.steps)
 
     def trajectory(
         self,
@@ -254,6 +278,8 @@ class EnvSlot:
         self.env_id = ""
         self._make_env = make_env
         self._outbox = outbox
+        self._watch: Watch | None = None
+        self._notes: Mapping[str, Any] = {}
         self._start()
 
     def _start(self) -> None:
@@ -277,6 +303,11 @@ class EnvSlot:
     def step(self, text: str) -> None:
         """Ask for one step."""
         self._submit(partial(self._step, text))
+
+    def take_notes(self) -> Mapping[str, Any]:
+        """Return, once, what the episode's watch has noted of the last step."""
+        notes, self._notes = self._notes, {}
+        return notes
 
     def retire(self) -> None:
         """Ask the thread to close the environment and end, after what it is doing now."""
@@ -318,6 +349,7 @@ class EnvSlot:
     ) -> Any:
         self._open(env_id)
         assert self.env is not None
+        self._watch = None if resume is None else resume.watch
         observation, info = self.env.reset(seed=env_seed, options=options)
         if resume is None:
             return observation, info, False
@@ -333,6 +365,8 @@ class EnvSlot:
         for name, value in (("reward", result[1]), ("score", result[4]["score"])):
             if not math.isfinite(value):
                 raise EnvError(f"{self.env_id} gave the {name} {value}; it must be a finite number")
+        if self._watch is not None:
+            self._notes = self._watch.note(self.env, text, result)
         return result
 
     def _close_env(self) -> None:

@@ -48,6 +48,7 @@ class Start(NamedTuple):
     needs: Mapping[str, Any] = {}
     lists: Mapping[str, Any] = {}
     is_new: bool = False
+    without_chance: Mapping[str, Any] = {}
 
 
 @functools.cache

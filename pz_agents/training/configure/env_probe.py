@@ -32,6 +32,9 @@ _EXPERT_TURNS = 60
 _COMPARED_TURNS = 10
 """Turns in which a game has to answer alike under every seed, to count as fixed."""
 
+_ROUTE_TURNS = 60
+"""The same, to count as a game without chance."""
+
 _SHAPED_TURNS = 4
 
 _LISTED_TURNS = 3
@@ -84,11 +87,13 @@ class GameTraits:
         is_fixed: every episode is the same task, so that a path can be replayed.
         lists_commands: it has admissible commands.
         is_shaped: several turns of one random episode paid other than their gain in score.
+        can_snapshot: it was played, and has snapshots.
     """
 
     is_fixed: bool
     lists_commands: bool
     is_shaped: bool = False
+    can_snapshot: bool = False
 
 
 def declared_traits(env: str) -> GameTraits:
@@ -118,9 +123,22 @@ def probe_traits(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits:
     if is_declared or catalog.missing(row) is not None:
         return declared
     try:
-        return _probe_traits(*_cache_key(row.id, env_kwargs))
+        return _probe_traits(*_cache_key(row.id, env_kwargs), _COMPARED_TURNS)
     except DataError:  # the run's own check says which file is missing
         return declared
+
+
+def probe_one_game(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits | None:
+    """Return the traits that longer play shows; None for a game that cannot be made here."""
+    if env in (DATA_ENV, QUESTIONS_ENV):
+        return declared_traits(env)
+    row = catalog.find(env)
+    if catalog.missing(row) is not None:
+        return None
+    try:
+        return _probe_traits(*_cache_key(row.id, env_kwargs), _ROUTE_TURNS)
+    except DataError:  # the run's own check says which file is missing
+        return None
 
 
 def has_unlisted_turns(env: str, env_kwargs: Mapping[str, Any], max_turns: int | None) -> bool:
@@ -166,7 +184,7 @@ def _cache_key(env_id: str, env_kwargs: Mapping[str, Any]) -> tuple[str, str, in
 
 
 @functools.lru_cache(maxsize=64)
-def _probe_traits(env_id: str, env_kwargs: str, edited: int) -> GameTraits:
+def _probe_traits(env_id: str, env_kwargs: str, edited: int, turns: int) -> GameTraits:
     """Play the same random commands under several seeds; a fixed game answers alike."""
     kwargs = {"admissible_commands": True, **json.loads(env_kwargs)}
     transcripts = set()
@@ -177,7 +195,7 @@ def _probe_traits(env_id: str, env_kwargs: str, edited: int) -> GameTraits:
             lists_commands = info["admissible_commands"] is not None
             transcript = [info["task_id"], info["instruction"], observation]
             shaped_turns = 0
-            for _ in range(_COMPARED_TURNS):
+            for _ in range(turns):
                 if not (commands := sorted(info["admissible_commands"] or ())):
                     break
                 command = commands[rng.integers(len(commands))]
@@ -191,7 +209,10 @@ def _probe_traits(env_id: str, env_kwargs: str, edited: int) -> GameTraits:
             if len(transcripts) > 1:
                 break
     return GameTraits(
-        len(transcripts) == 1, lists_commands, is_shaped=shaped_turns >= _SHAPED_TURNS
+        is_fixed=len(transcripts) == 1,
+        lists_commands=lists_commands,
+        is_shaped=shaped_turns >= _SHAPED_TURNS,
+        can_snapshot=env.can_snapshot,
     )
 
 

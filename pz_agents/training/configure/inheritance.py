@@ -47,6 +47,7 @@ def _settings_of_record(record: PlayRecord, settings: TrainSettings) -> dict[str
     on_file = bool(settings.datasets) or settings.env == QUESTIONS_ENV
     recites = bool(settings.datasets) and imitates(settings.algorithm)  # always bare
     values = record.agent_kwargs(on_file=on_file and not recites)
+    values.pop("stop_scores", None)  # a new run looks for more
     play = record.in_env(settings.env)
     env_kwargs = dict(play.env_kwargs)
     if on_file and not recites and record.instruction is not None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import base_name, imitates
+from pz_agents.algorithms import base_name, imitates, load_algorithm
 from pz_agents.errors import ModelError
 from pz_agents.models import check_model
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
@@ -49,6 +49,7 @@ from pz_agents.training.configure.presets import (
     preset_names,
 )
 from pz_agents.training.configure.recipes import STUDY, Run, choose_game_rules, follow_recipe
+from pz_agents.training.configure.returning import plan_returning
 from pz_agents.training.configure.route import Route
 from pz_agents.training.configure.warm_start import plan_warm_start
 from pz_agents.training.settings import RunSettings, TrainSettings
@@ -61,6 +62,9 @@ _MCTS = ("unizero", *_GUIDED_MCTS)
 
 _SHORT_RUN = 100
 """Steps below which a large model gets LoRA as a policy, and so a far higher rate."""
+
+_ROUTE_MODELS = ("", "mini", "mini-prior")
+"""The models that the table's `route` is for; the last is taken where none is named."""
 
 _TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 
@@ -106,6 +110,11 @@ def recommend(
 
     if not names_size(given, trainer):
         sources.append(read_case("fixed_game" if is_fixed else "new_tasks", trainer, given))
+    if is_fixed and not trainer:
+        returning = plan_returning(given, start, chooses_tasks=record is None)
+        sources += returning.sources
+        if returning.is_on and traits[0].lists_commands and model in _ROUTE_MODELS:
+            start = _learn_route(start, model or _ROUTE_MODELS[-1], given)
     is_warm = route.has_warm_start
     if is_warm:
         model = route.pupil
@@ -135,6 +144,16 @@ def recommend(
     if model is None or trainer not in ("", *_GUIDED_MCTS):
         return Recommendation(sources)
     return _fit_model(sources, given, trainer, model, start, traits, record)
+
+
+def _learn_route(start: Start, model: str, given: Mapping[str, Any]) -> Start:
+    """Return ``start`` with the settings by which a small model learns one game's route."""
+    table, algorithm = read_table()["route"], str(given.get("algorithm", "grpo"))
+    known = type(load_algorithm(algorithm).defaults).model_fields
+    options = {name: value for name, value in table["options"].items() if name in known}
+    if algorithm != "grpo":  # its relatives differ from it by their scale
+        options.pop("scale", None)
+    return start._replace(model=model, is_new=False, rl={**table, "options": options})
 
 
 def _keep_head_inputs(given: Mapping[str, Any], chosen: Mapping[str, Any]) -> Iterator[Source]:

@@ -18,6 +18,7 @@ from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
 _TASK_SETTINGS = ("datasets", "envs", "reward_function", "reward_model")
+_ENTROPY_COEF = 0.05
 _PRETRAINED_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
@@ -75,6 +76,18 @@ class Advice:
         model = "" if getattr(self._settings, "own_algorithm", "") else " or a better model"
         hints = f"Take easier tasks (`env_kwargs`){model}", self.next_run()
         return ". ".join(filter(None, hints))
+
+    def for_collapse(self) -> str:
+        """Return the command that repeats the run with more exploration."""
+        settings, folder = self._settings, self._folder
+        if settings is None or folder is None:
+            return "Train again with a higher `options.entropy_coef` or `temperature`"
+        remedy = f"temperature={1.5 * settings.temperature:g}"
+        if (weight := settings.resolved()["options"].get("entropy_coef")) is not None:
+            remedy = f"options.entropy_coef={max(2 * weight, _ENTROPY_COEF):g}"
+        words = ["pz-agents", "train", "--config", str(folder / "config.json"), "--set", remedy]
+        words += ["--out", f"{folder}-exploring", *self.limit_flags]
+        return f"To keep it exploring, try: {shlex.join(words)}"
 
     def next_run(self) -> str:
         """Return ``next_command`` as a sentence; empty if there is none."""

@@ -12,8 +12,10 @@ from pz_agents.training.metrics import share_of_cut_replies
 from pz_agents.training.verdict.advice import Advice
 
 _LOOK_BACK = 5
+_COLLAPSE_STEPS = 10
 _FEWEST_GROUPS = 32
 _FEWEST_TURNS = 8
+_FEWEST_BUSY_STEPS = 2
 _UNREWARDED_EPISODES = 192
 _UNREWARDED_WARM_EPISODES = 800  # a warm start may explore for hundreds of episodes
 _HARDLY_ANY = 0.1
@@ -33,7 +35,7 @@ _logger = logging.getLogger(__name__)
 
 
 class Warnings:
-    """Warns once each of little learning, invalid actions, cuts, no retries, clipped values.
+    """Warns once each of little learning, a collapse, invalid actions, cuts and the like.
 
     A group of attempts that all earned the same teaches nothing. What a reply that was cut meant to
     answer is lost, and it is paid as a wrong one. No warning repeats the hint of another.
@@ -55,6 +57,8 @@ class Warnings:
     ) -> None:
         self._imitates, self._advice = imitates, advice or Advice()
         self._last: deque[Mapping[str, float]] = deque(maxlen=_LOOK_BACK)
+        self._idle: deque[bool] = deque(maxlen=_COLLAPSE_STEPS)
+        self._busy_steps = 0
         self._max_turns = max_turns
         self._given = list(given)
         self._has_retried = self._has_reward = False
@@ -98,10 +102,15 @@ class Warnings:
         if cut / _LOOK_BACK >= _MANY_CUT:
             self._warn_of_cuts(f"{cut / len(self._last):.0%} of the replies of the last steps")
         self._check_groups(metrics)
+        self._check_collapse(metrics)
         self._check_rewards(metrics)
 
     def _note(self, metrics: Mapping[str, float]) -> None:
         self._last.append(metrics)
+        # RAFT and R3L also use groups whose attempts are all the same.
+        is_idle = metrics.get("usable_groups") == 0 or metrics.get("identical_groups") == 1
+        self._idle.append(is_idle)
+        self._busy_steps += not is_idle
         self._has_retried |= bool(metrics.get("retries"))
         self._has_reward |= bool(metrics.get("reward") or metrics.get("collector_iter/reward_max"))
 
@@ -131,6 +140,24 @@ class Warnings:
             f". {cause}",
             hint,
         )
+
+    def _check_collapse(self, metrics: Mapping[str, float]) -> None:
+        """Warn if a policy that once explored now repeats itself, and has not solved its tasks."""
+        idle = sum(self._idle)
+        if len(self._idle) < _COLLAPSE_STEPS or idle <= _MOST * _COLLAPSE_STEPS:
+            return
+        is_unsolved = "success" in metrics and self._mean("success") < _SOLVED
+        # A run with an archive is meant to settle on its best route.
+        has_other_aim = self._imitates or "env_reward" in metrics or "archive/cells" in metrics
+        has_explored = self._busy_steps >= _FEWEST_BUSY_STEPS
+        cause = self._explain_equal_attempts()
+        if cause and has_explored and is_unsolved and not has_other_aim:
+            self._warn(
+                "has collapsed",
+                f"the policy has collapsed: {idle} of the last {_COLLAPSE_STEPS} steps had no "
+                f"usable group, at a success of {self._mean('success'):.0%}. {cause}",
+                self._advice.for_collapse(),
+            )
 
     def _explain_equal_rewards(self, success: float) -> tuple[str, str]:
         """Return the measured cause of equal rewards within groups, and a hint."""

@@ -34,6 +34,7 @@ SIZES = ("0.5B", "1.5B", "7B")
 BUDGET = ("steps", "groups_per_step")
 DEPARTURES = {"verdict_episodes", "options.fill_groups", "options.retry_losses"}
 OUTSIDE_THE_STUDY = {"template", "warmup_updates", "env_kwargs.admissible_mode", *BUDGET}
+OUTSIDE_THE_STUDY |= {"return_to_states", "env_kwargs.fixed_seed"}
 
 
 def qwen(size):

@@ -1,0 +1,46 @@
+"""The warning of a run whose policy has stopped exploring."""
+
+import shlex
+
+import pytest
+
+from pz_agents.commands.train_options import parse_assignments
+from pz_agents.training.configure.loading import build_settings
+from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.warning_signs import Warnings
+
+BUSY = {"groups": 4, "usable_groups": 3, "identical_groups": 0.0, "success": 0.2}
+IDLE = {"groups": 4, "usable_groups": 0, "identical_groups": 1.0, "success": 0.3}
+
+
+def observe(steps, advice=None):
+    warnings = Warnings(advice=advice)
+    for step in steps:
+        warnings.observe(step)
+    return warnings.has_said("has collapsed")
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "remedy"), [("grpo", "options.entropy_coef=0.05"), ("opmd", "temperature=1.5")]
+)
+def test_collapse_is_told_with_a_command(tmp_path, caplog, algorithm, remedy):
+    given = {"algorithm": algorithm, "env": "pz/NumberLine-v0", "steps": 30}
+    assert observe([BUSY] * 4 + [IDLE] * 8, Advice(build_settings(given, "test"), tmp_path))
+    [text] = caplog.messages
+    words = shlex.split(text[text.index("pz-agents train") :])
+    assert words[2:6] == ["--config", str(tmp_path / "config.json"), "--set", remedy]
+    build_settings(parse_assignments([remedy], given), "test")
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [BUSY, BUSY, IDLE] * 6,
+        [IDLE] * 12,
+        [BUSY] * 4 + [IDLE | {"success": 1.0}] * 8,
+        [BUSY] * 4 + [IDLE | {"archive/cells": 9}] * 8,
+    ],
+    ids=["explores", "never explored", "solved", "route learned"],
+)
+def test_other_runs_are_not_called_collapsed(steps):
+    assert not observe(steps)
