@@ -26,7 +26,7 @@ from pz_agents.models._specs import find_folder
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
 from pz_agents.policy_records.play import FILE as PLAY_FILE
-from pz_agents.sdk._external import PROGRAM
+from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_bench.cell.contents import find_own_file
 from pz_bench.cell.spec import Spec
@@ -256,6 +256,17 @@ def _has_users_learner(cell: _Stored) -> bool:
     return is_learner and agent != "own-examples"
 
 
+def _trained_users_agent(cell: _Stored) -> bool:
+    """Return whether RL trained a model in an agent that may have a memory or ``**options``."""
+    agent = str(cell.identity.get("spec", {}).get("train", {}).get("agent", ""))
+    is_users = ":" in agent and not command_prefix(agent)
+    return cell.spec.algorithm != "learn" and (is_users or agent == "own-examples")
+
+
+def _trained_users_algorithm(cell: _Stored) -> bool:
+    return ":" in cell.spec.algorithm and bool(cell.identity.get("spec", {}).get("train"))
+
+
 def _was_told_think_tags(cell: _Stored) -> bool:
     return cell.play.get("template") in ("chat", "coached")
 
@@ -446,6 +457,12 @@ CHANGES = (
            stored=lambda cell: _trained_with(cell, "warm_start")
            and any(episode.success and episode.reward < 0 for episode in cell.episodes)
            and not cell.spec.env.startswith("pz/")),
+    Change("agent-under-rl", "0.11.0", MARK,
+           "RL ignored an agent's `learn`, and gave no `choose` to its `**options`, if it has them",
+           stored=_trained_users_agent),
+    Change("quoted-turns", "0.11.0", MARK,
+           "an algorithm's quoted turns, if it has any, were hardly learned under a clipped loss",
+           stored=_trained_users_algorithm),
     Change("state-keys", "0.11.0", MARK,
            "all states of a TextWorld game, or of Zork I release 119, had the same key",
            stored=_compared_constant_keys),
