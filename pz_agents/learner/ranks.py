@@ -298,17 +298,21 @@ class Team:
         settings: how many ranks there are, and what each is given.
         runtime: where they live.
         folder: of the run, for the file ``LIMITS``.
+        rank: where the class of the ranks is; empty: it is ``Rank``.
 
     Attributes:
         size: the number of ranks.
         handles: of the ranks, in order.
     """
 
-    def __init__(self, settings: TrainSettings, runtime: Runtime, folder: Path) -> None:
+    def __init__(
+        self, settings: TrainSettings, runtime: Runtime, folder: Path, rank: str = ""
+    ) -> None:
         self._runtime = runtime
         self._seconds = settings.worker_seconds
         self.size = rank_count(settings, runtime)
-        self.handles = runtime.spawn(FACTORY, self.size, resources_of(settings, "rank", runtime))
+        resources = resources_of(settings, "rank", runtime)
+        self.handles = runtime.spawn(rank or FACTORY, self.size, resources)
         self._folder = folder.absolute()
         self._limits = folder / LIMITS
         self._layout = (
@@ -334,7 +338,7 @@ class Team:
 
     def build(
         self,
-        factory: Callable[..., Sequence[Updater | None]],
+        factory: Callable[..., Any],
         settings: RunSettings,
         model: str,
         updaters: Sequence[Updater | None],

@@ -224,9 +224,10 @@ class Updater(Batcher, UpdaterState):
         parts = self.parts(step.rows, step.indices)
         try:
             with _recompute(self.module) if self._recomputes else contextlib.nullcontext():
-                for part, counts in parts:
-                    loss, metrics = self.microbatch_loss(step, part)
-                    torch.autograd.backward(loss if counts else 0.0 * loss)
+                for number, (part, counts) in enumerate(parts, 1):
+                    with self._pass(is_last=number == len(parts)):
+                        loss, metrics = self.microbatch_loss(step, part)
+                        self._backward(loss if counts else 0.0 * loss)
                     if counts:
                         for name, value in {**metrics, "loss": loss}.items():
                             self._sums[name] += value.detach()
@@ -244,6 +245,13 @@ class Updater(Batcher, UpdaterState):
         self._sums["micro_batches"] = float(len(parts))
         self._sums["padding"] = 1.0 - used / padded if padded > used else 0.0
         return True
+
+    def _pass(self, *, is_last: bool) -> contextlib.AbstractContextManager[Any]:
+        """Return the context of one micro-batch's forward and backward pass."""
+        return contextlib.nullcontext()
+
+    def _backward(self, loss: Tensor) -> None:
+        torch.autograd.backward(loss)
 
     def clip_and_set_lr(self) -> dict[str, float]:
         """Set the rate, clip the gradients or drop them, and return the update's metrics.

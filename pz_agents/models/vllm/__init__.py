@@ -111,6 +111,14 @@ def runs_on_cpu() -> bool:
     )
 
 
+def set_variables() -> None:
+    """Set what vLLM reads from the environment, before it is imported."""
+    # Weights are handed over as tensors, which needs the engine in this process.
+    os.environ.setdefault("VLLM_ENABLE_V1_MULTIPROCESSING", "0")
+    os.environ.setdefault("VLLM_NO_USAGE_STATS", "1")
+    os.environ.setdefault("VLLM_LOGGING_LEVEL", "ERROR")
+
+
 def vllm_model(spec: str, *, device: str | None = None) -> LanguageModel:
     """Return vLLM's model or, without vLLM, the same weights in transformers.
 
@@ -148,6 +156,9 @@ class VllmModel(ConstrainingModel):
     """
 
     shares_batches: ClassVar[bool] = True
+
+    replays_traces: ClassVar[bool] = True
+    """Whether the engine is started so that it can decode given tokens; see ``scoring.py``."""
 
     def __init__(
         self,
@@ -279,24 +290,14 @@ class VllmModel(ConstrainingModel):
         self._engine.wait(self._engine.changed(wake))
 
     def _start(self, base: Path, config: Any, settings: EngineSettings) -> Any:
-        # Weights are handed over as tensors, which needs the engine in this process.
-        os.environ.setdefault("VLLM_ENABLE_V1_MULTIPROCESSING", "0")
-        os.environ.setdefault("VLLM_NO_USAGE_STATS", "1")
-        os.environ.setdefault("VLLM_LOGGING_LEVEL", "ERROR")
+        set_variables()
         try:
-            from vllm import LLM, SamplingParams
+            from vllm import LLM
             from vllm.lora.request import LoRARequest
             from vllm.platforms import current_platform
-            from vllm.sampling_params import RequestOutputKind
         except Exception as error:  # a build for another CUDA or torch fails in many ways
             raise EngineStartError(f"vLLM is installed and cannot be imported: {error}") from error
 
-        self._params = partial(
-            SamplingParams,
-            ignore_eos=True,
-            detokenize=False,
-            output_kind=RequestOutputKind.FINAL_ONLY,
-        )
         self._lora = LoRARequest
         options = _platform_options(current_platform, config, settings, self.max_context)
         if self._max_rank:
@@ -330,6 +331,13 @@ class VllmModel(ConstrainingModel):
             if library is not None:
                 sys.modules[_LIBRARY] = library
 
+    def _params(self, **options: Any) -> Any:
+        from vllm import SamplingParams
+        from vllm.sampling_params import RequestOutputKind
+
+        usual = {"ignore_eos": True, "detokenize": False}
+        return SamplingParams(**usual | options, output_kind=RequestOutputKind.FINAL_ONLY)
+
     async def _generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         for request in requests:
             check_request(self, request)
@@ -343,7 +351,7 @@ class VllmModel(ConstrainingModel):
         for prefix_ids, candidates in requests:
             check_candidates(self, prefix_ids, candidates)
         async with self._engine.using():
-            scorer = Scorer(self._answer, self._params)
+            scorer = Scorer(self._answer, self._params, self.replays_traces)
             return await gather_or_cancel(*(scorer.score(*request) for request in requests))
 
     def _sampling(self, request: GenerateRequest) -> Any:
@@ -373,7 +381,7 @@ class VllmModel(ConstrainingModel):
         """Return the log-probs of a reply without top-p and top-k; none if they are unknown."""
         if request.grammar is not None:  # vLLM scores no given tokens under a grammar
             return np.empty(0, np.float32)
-        scorer = Scorer(self._answer, self._params)
+        scorer = Scorer(self._answer, self._params, self.replays_traces)
         return (await scorer.score(request.prompt_ids, [ids], request.temperature))[0]
 
     async def _completion(self, request: GenerateRequest, output: Any) -> Completion:
@@ -481,23 +489,28 @@ def _platform_options(
     platform: Any, config: Any, settings: EngineSettings, context: int
 ) -> dict[str, Any]:
     """Return the arguments of ``vllm.LLM`` that differ between a GPU and a CPU."""
-    dtype = settings.dtype
     if platform.is_cpu():
-        return {
-            "dtype": "float32" if dtype == "auto" else dtype,
-            "kv_cache_memory_bytes": _cpu_cache_bytes(config, context),
-            "enforce_eager": True,
-            "block_size": _CPU_BLOCK,
-            # The CPU build fails when it splits the prompt of a seeded request over two steps.
-            "enable_chunked_prefill": False,
-            "max_num_batched_tokens": max(context, settings.batch, _CPU_STEP_TOKENS),
-        }
+        return cpu_options(config, settings, context)
+    dtype = settings.dtype
     if dtype == "auto":
         dtype = "bfloat16" if torch.bfloat16 in platform.supported_dtypes else "float16"
     return {
         "dtype": dtype,
         "gpu_memory_utilization": settings.memory,
         "enable_sleep_mode": settings.sleeps,
+    }
+
+
+def cpu_options(config: Any, settings: EngineSettings, context: int) -> dict[str, Any]:
+    """Return the arguments of ``vllm.LLM`` that its CPU build needs."""
+    return {
+        "dtype": "float32" if settings.dtype == "auto" else settings.dtype,
+        "kv_cache_memory_bytes": _cpu_cache_bytes(config, context),
+        "enforce_eager": True,
+        "block_size": _CPU_BLOCK,
+        # The CPU build fails when it splits the prompt of a seeded request over two steps.
+        "enable_chunked_prefill": False,
+        "max_num_batched_tokens": max(context, settings.batch, _CPU_STEP_TOKENS),
     }
 
 

@@ -33,10 +33,12 @@ class Scorer:
 
     answer: runs requests, each its prompt ids and parameters, and returns vLLM's outputs in order.
     params: makes vLLM's ``SamplingParams``.
+    replays_traces: the engine takes ``trace_decode_token_ids``; else all candidates count as long.
     """
 
     answer: Callable[[Sequence[tuple[Ids, Any]]], Awaitable[list[Any]]]
     params: Callable[..., Any]
+    replays_traces: bool = True
 
     async def score(
         self, prefix: Ids, candidates: Sequence[Ids], temperature: float = 1.0
@@ -44,7 +46,8 @@ class Scorer:
         """Return log-softmax(logits / temperature) [N_k] at each candidate's tokens."""
         paths = [tuple(np.asarray(candidate).tolist()) for candidate in candidates]
         distinct = set(filter(None, paths))
-        long = {path for path in distinct if temperature == 1 and len(path) > MAX_DECODED}
+        most = MAX_DECODED if self.replays_traces else 0
+        long = {path for path in distinct if temperature == 1 and len(path) > most}
         whole, decoded = await gather_or_cancel(
             self._score_whole(prefix, sorted(long)),
             self._decode(prefix, sorted(distinct - long), temperature),
@@ -63,7 +66,7 @@ class Scorer:
         )
         return {
             path: [
-                *output.prompt_logprobs.logprobs[1 - len(path) :],
+                *(output.prompt_logprobs.logprobs[1 - len(path) :] if path[1:] else ()),
                 output.outputs[0].logprobs[0][path[-1]].logprob,
             ]
             for path, output in zip(paths, outputs, strict=True)

@@ -1,0 +1,240 @@
+"""The policy's updater on TRL's models: their forward pass, accelerate's ranks, torch's files.
+
+``PolicyUpdater`` still cuts the rows into micro-batches, computes the loss, and skips an update
+that is not finite. Every rank has all rows and makes equally many passes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+import torch.distributed.checkpoint as dcp
+from numpy.typing import NDArray
+from torch import Tensor
+from torch.distributed.checkpoint.state_dict import (
+    get_optimizer_state_dict,
+    set_optimizer_state_dict,
+)
+from torch.distributed.fsdp import FSDPModule
+from torch.nn.functional import pad
+from torch.nn.parallel import DistributedDataParallel
+
+from pz_agents.algorithms import ALGORITHMS
+from pz_agents.algorithms.rows import TrainRow
+from pz_agents.algorithms.targets import TaughtRow
+from pz_agents.errors import ModelError
+from pz_agents.learner.logits import pick_in_chunks
+from pz_agents.learner.policy import MicroBatch, PolicyUpdater, StepRows, at_mask
+from pz_agents.learner.sharding import Shards
+from pz_agents.learner.state import trained_weights
+from pz_agents.models._cpu import rounding_gap
+from pz_agents.models.weights.adapters import without_adapter
+from pz_agents.training.settings import TrainSettings
+from pz_envs.errors import ConfigError
+
+MOST_EXACT_KL, MOST_ROUNDED_KL = 1e-4, 0.05
+"""Nats a token between sampler and learner, in float32 and in 16 bits. With the same weights they
+are about 1e-10 and 0.001 apart."""
+
+
+class RunUpdater(PolicyUpdater):
+    """The updater as the run sees it: it writes checkpoints, and judges the sampler.
+
+    With learner ranks it passes all work to their ``team``. Else a ``TrlUpdater`` does it.
+    """
+
+    def step_metrics(self, updates: Sequence[Mapping[str, float]]) -> dict[str, float]:
+        """Return the means of a step's updates.
+
+        Raises:
+            ModelError: the sampler's log-probs have left the learner's.
+        """
+        settings, gap = self.settings, updates[0].get("mismatch_kl", 0.0)
+        is_rounded = self.device.type != "cpu" or self.autocast or rounding_gap(self.module)
+        limit = MOST_ROUNDED_KL if is_rounded else MOST_EXACT_KL
+        # A user's algorithm may train after other prompts on purpose.
+        is_judged = settings.engines or settings.algorithm in ALGORITHMS
+        if is_judged and self._is_sampled and settings.correction == "none" and gap > limit:
+            cause = (
+                "TRL's weight sync has not reached the whole engine: set `engines=0` and "
+                "`colocate_all=false`"
+                if settings.engines
+                else "The model answers differently from its cache: set `precision=float32`"
+            )
+            raise ModelError(
+                f"the sampler's log-probs are {gap:.2g} nats a token from the learner's, and "
+                f"rounding gives less than {limit:g}. {cause}. If a gap is meant, set `correction`"
+            )
+        return super().step_metrics(updates)
+
+    def checkpoint(self, folder: Path) -> dict[str, Any]:
+        """Write weights and optimizer to ``folder/shards``, and return the counters."""
+        self.write_state(self._shard_folder(folder))
+        return {"trained": {}, "optimizer": {}, "state": self.state()}
+
+    def resume(self, saved: Mapping[str, Any], folder: Path) -> None:
+        """Go on from ``checkpoint(folder)``, bit for bit, however many ranks wrote it."""
+        self.load_counters(saved["state"])
+        self.read_state(self._shard_folder(folder))
+
+    def write_state(self, folder: Path) -> None:
+        """Let the ranks write the trained weights and the optimizer's state."""
+        assert self.team is not None
+        self.team.write_shards(self, folder, ())
+
+    def read_state(self, folder: Path) -> None:
+        """Let the ranks read what ``write_state`` wrote."""
+        assert self.team is not None
+        self.team.read_shards(self, folder)
+        self.team.recall_limits(self)
+
+
+class TrlUpdater(RunUpdater):
+    """Trains the policy of TRL's ``trainer``, alone or as one of several ranks.
+
+    ``network`` is the transformers model in the trainer's, which may be peft's wrapper.
+    """
+
+    def __init__(self, trainer: Any, network: Any, settings: TrainSettings) -> None:
+        self._trainer, self._is_restricted = trainer, False
+        accelerator = trainer.accelerator
+        shards = _Ranks(accelerator) if settings.sharded else None
+        super().__init__(
+            network, settings, reference=network if trainer.beta else None, shards=shards
+        )
+        # TRL's forward pass reads padded rows; only `choose=whole` goes past it, as a trie.
+        self._packs, self._networks = False, ()
+        self._shares_prefixes &= settings.choose == "whole"
+        trainer.create_optimizer()
+        self._wrapped, optimizer = accelerator.prepare(trainer.model, trainer.optimizer)
+        self.optimizer = optimizer.optimizer
+        self._wrapped.eval()
+        if trainer.ref_model is not None:
+            trainer.ref_model.eval()
+
+    def _add_adapter(self, rank: int | Mapping[str, Any], seed: int) -> None:
+        """Add nothing: TRL has."""
+
+    def prepare(self, step: StepRows) -> StepRows:
+        """Return ``step``, ready for its first update."""
+        self._choose_head(step.rows)
+        return super().prepare(step)
+
+    def per_token(self, rows: Sequence[TrainRow]) -> list[NDArray[np.float32]]:
+        """Return ``measure`` [L] of each row; a rank leaves the rows of other ranks empty."""
+        self._choose_head(rows)
+        measured = super().per_token(rows)
+        for part in self._wrapped.modules():  # the head stays gathered until a backward pass
+            if isinstance(part, FSDPModule):
+                part.reshard()
+        return measured
+
+    def _choose_head(self, rows: Sequence[TrainRow]) -> None:
+        """Take plain logits if any row is restricted; all ranks must choose alike."""
+        if any(isinstance(row, TaughtRow) for row in rows):
+            raise ConfigError("`backend=trl` cannot learn from a teacher's rows; set backend=pz")
+        self._is_restricted = any(len(row.allowed) or row.token_masks for row in rows)
+
+    def _pass(self, *, is_last: bool) -> contextlib.AbstractContextManager[Any]:
+        # Not for FSDP2, which would keep whole gradients meanwhile.
+        if isinstance(self._wrapped, DistributedDataParallel) and not is_last:
+            return self._wrapped.no_sync()
+        return contextlib.nullcontext()
+
+    def _backward(self, loss: Tensor) -> None:
+        # DDP and FSDP2 average over the ranks, and the loss is a share of the whole update's.
+        accelerator = self._trainer.accelerator
+        accelerator.backward(loss * accelerator.num_processes)
+
+    def _log_probs(
+        self, batch: MicroBatch, module: Any = None, *, is_trained: bool = False
+    ) -> tuple[Tensor, Tensor, Tensor | None]:
+        """Return log-probs [B, L] and entropies [N] by the trainer's policy, or by ``module``."""
+        if any(row.choices for row in batch.rows):
+            return super()._log_probs(batch, module, is_trained=is_trained)
+        model = module or (self._wrapped if is_trained else self._trainer.model)
+        ids, mask = batch.ids, batch.mask
+        with self._arithmetic.products(self.device):
+            if not self._is_restricted:
+                labels = ids.masked_fill(~mask, -100)
+                output = model(input_ids=ids, labels=labels, fused_lm_head=True)
+                entropies = output.log_probs if output.entropy is None else output.entropy
+                return pad(output.log_probs, (1, 0)), entropies[mask[:, 1:]], None
+            columns = batch.predicting.any(0).nonzero()[:, 0]
+            logits = model(input_ids=ids, logits_to_keep=columns, use_cache=False).logits
+        log_probs, entropies = pick_in_chunks(
+            self.module,
+            torch.nn.Identity(),
+            logits[batch.predicting[:, columns]],
+            ids[mask],
+            self.settings.temperature,
+            is_trained and self._entropy_gradient,
+            batch.allowed,
+            batch.token_masks,
+        )
+        return at_mask(log_probs, mask), entropies, None
+
+    @torch.no_grad()
+    def _reference_log_probs(self, batch: MicroBatch) -> Tensor:
+        if self._trainer.ref_model is not None:
+            return self._log_probs(batch, self._trainer.ref_model)[0]
+        with without_adapter(self.module):
+            return self._log_probs(batch)[0]
+
+    def write_state(self, folder: Path) -> None:
+        """Write this process's part of the trained weights and of the optimizer's state."""
+        with _allow_one_process():
+            dcp.save(self._saved_state(bool(self.optimizer.state)), checkpoint_id=folder)
+
+    def read_state(self, folder: Path) -> None:
+        """Read this process's part of what any number of ranks wrote."""
+        names = dcp.FileSystemReader(folder).read_metadata().state_dict_metadata
+        state = self._saved_state(any(name.startswith("optimizer.") for name in names))
+        with _allow_one_process():
+            dcp.load(state, checkpoint_id=folder)
+        if "optimizer" in state:
+            set_optimizer_state_dict(self.module, self.optimizer, state["optimizer"])
+
+    def _saved_state(self, has_moments: bool) -> dict[str, Any]:
+        state: dict[str, Any] = {"weights": trained_weights(self.module)}
+        if has_moments:  # asking a fresh optimizer for its state makes it take a step
+            state["optimizer"] = get_optimizer_state_dict(self.module, self.optimizer)
+        return state
+
+
+class _Ranks(Shards):
+    """accelerate's processes, as an updater and a learner rank ask for them."""
+
+    def __init__(self, accelerator: Any) -> None:
+        self._accelerator, self.device = accelerator, accelerator.device
+        self.rank, self.size = accelerator.process_index, accelerator.num_processes
+
+    def add(self, network: Any, dtype: torch.dtype | None) -> None:
+        """Do nothing: accelerate places the networks."""
+
+    def run(self, network: torch.nn.Module, compute: Callable[[], Any]) -> Any:
+        """Return ``compute()``."""
+        return compute()
+
+    def clip(self, parameters: Sequence[Any], max_norm: float) -> float:
+        """Scale gradients down, and return their norm over all ranks."""
+        norm = self._accelerator.clip_grad_norm_(parameters, max_norm) if parameters else 0.0
+        return float(whole_tensor(norm))
+
+
+def whole_tensor(tensor: Any) -> Any:
+    """Return a tensor that FSDP2 has sharded, gathered from all ranks; any other as it is."""
+    return tensor.full_tensor() if hasattr(tensor, "full_tensor") else tensor
+
+
+@contextlib.contextmanager
+def _allow_one_process() -> Iterator[None]:
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "torch.distributed is disabled")
+        yield
