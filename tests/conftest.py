@@ -133,6 +133,8 @@ _FORKING_FILES = {
     "agents/learner/test_ranks.py",
     "agents/llm_rl/test_modes.py",
     "agents/llm_rl/test_train_agent.py",
+    "agents/llm_rl/test_trl_backend.py",
+    "agents/llm_rl/test_trl_gradients.py",
     "agents/models/test_supervised.py",
     "agents/priorzero/test_full_size.py",
     "agents/priorzero/test_places.py",

@@ -79,7 +79,7 @@ jobs:
           distribution: temurin
           java-version: "17"
       - run: make install && echo "$PWD/.venv/bin" >> "$GITHUB_PATH"
-      - run: pz-envs data get zork_mit jericho alfworld webshop math
+      - run: pz-envs data get zork_mit jericho alfworld alfred webshop math
       - run: pz-bench plan --matrix grid
       - name: Play the downloaded games
         run: |

@@ -5,10 +5,11 @@
 single: GSM8K, 1 question x 8 replies of at most 64 tokens.
 multi:  ALFWorld, 1 game x 4 episodes x 6 turns of at most 12 tokens.
 
-pz has its defaults. TRL has its fastest settings on a CPU: bfloat16 weights where the CPU has the
-instructions, fused AdamW, no recomputation, micro-batches of 4 rows, and in several turns a
-`rollout_func` that keeps the KV cache. The reward is a hash of the reply, so both train on every
-row. Each side runs in a fresh process with one thread; loading and compiling are not counted.
+pz has its defaults, with its own learner and with `backend=trl`. Plain TRL has its fastest settings
+on a CPU: bfloat16 weights where the CPU has the instructions, fused AdamW, no recomputation,
+micro-batches of 4 rows, and in several turns a `rollout_func` that keeps the KV cache. The reward
+is a hash of the reply, so all train on every row. Each side runs in a fresh process with one
+thread; loading and compiling are not counted.
 It needs the data: pz-envs data get math alfworld
 """
 
@@ -76,20 +77,22 @@ def load_kernels() -> None:
     scores.sum().backward()
 
 
-def run_pz(model: str, task: str, steps: int, lora_rank: int = 0) -> tuple[Result, Prompts]:
+def run_pz(
+    model: str, task: str, steps: int, lora_rank: int = 0, backend: str = "pz"
+) -> tuple[Result, Prompts]:
     """Take the steps with pz; with an adapter it only samples."""
-    from pz_agents.llm_rl.trainer import LanguageModelTrainer
+    from pz_agents.algorithms import find_trainer
     from pz_agents.training.run import settings_of
 
     values = {"model": model, "steps": steps, "groups_per_step": GROUPS, "lora_rank": lora_rank}
-    values |= {"reward_function": f"{Path(__file__).resolve()}:reward"}
+    values |= {"reward_function": f"{Path(__file__).resolve()}:reward", "backend": backend}
     settings = settings_of(TASKS[task] | values, __name__)
     prompts: Prompts = []
     sampling = tokens = 0.0
     load_kernels()
     with (
         tempfile.TemporaryDirectory() as folder,
-        closing(LanguageModelTrainer(settings, Path(folder), None)) as trainer,
+        closing(find_trainer(settings)(settings, Path(folder), None)) as trainer,
     ):
         trainer.collector._make_env("train", trainer.collector.environments[0])(
             settings.env
@@ -234,14 +237,17 @@ def main() -> None:
     parser.add_argument("--tasks", nargs="+", choices=TASKS, default=list(TASKS))
     given = parser.parse_args()
     print(
-        f"{'':<12}{'step s':>8}{'sampling s':>12}{'sampled tokens':>16}{'peak GB':>9}{'ratio':>7}"
+        f"{'':<20}{'step s':>8}{'sampling s':>12}{'sampled tokens':>16}{'peak GB':>9}{'ratio':>7}"
     )
     for task in given.tasks:
         ours, prompts = in_process(run_pz, given.model, task, given.steps)
         theirs = in_process(run_trl, given.model, task, given.steps, prompts)
-        for side, (seconds, sampling, tokens, gigabytes) in {"pz": ours, "TRL": theirs}.items():
+        backend, _ = in_process(run_pz, given.model, task, given.steps, 0, "trl")
+        sides = {"pz": ours, "backend=trl": backend, "TRL": theirs}
+        for side, (seconds, sampling, tokens, gigabytes) in sides.items():
             figures = f"{seconds:>8.1f}{sampling:>12.1f}{tokens:>16.0f}{gigabytes:>9.1f}"
-            print(f"{task + ', ' + side:<12}{figures}{seconds / ours.seconds:>7.1f}", flush=True)
+            print(f"{task + ', ' + side:<20}{figures}{seconds / ours.seconds:>7.1f}", flush=True)
+        print(f"{task}: backend=trl takes {backend.seconds / theirs.seconds:.2f} times TRL's time")
     adapted, _ = in_process(run_pz, given.model, task, given.steps, 16)
     print(
         f"{task}, pz with LoRA: sampling takes {adapted.sampling / ours.sampling:.2f} times as long"

@@ -330,7 +330,8 @@ class _Run:
         """Return what a rank's device holds at the peak of an update in micro-batches so long."""
         if self.load.is_frozen:
             return {}
-        state = {name: size // self.ranks for name, size in self.state().items()}
+        shards = self.ranks if self.settings.trl.get("fsdp", True) else 1  # DDP keeps all
+        state = {name: size // shards for name, size in self.state().items()}
         buffers, activations = max(self._moments(tokens), key=sum)
         streams = self.offload and not self.parks
         return {**({} if streams else state), "buffers": buffers, "activations": activations}

@@ -7,6 +7,7 @@ them. Without a GPU the same code runs on the CPU.
 
 from __future__ import annotations
 
+import gc
 import shutil
 import time
 from collections.abc import Sequence
@@ -97,6 +98,36 @@ def train_whole_weights(folder: Path) -> str:
 def train_adapter(folder: Path) -> str:
     """Train a LoRA adapter beside one engine."""
     return _train(folder, learner_ranks=1, lora_rank=8)
+
+
+def compare_backends(folder: Path) -> str:
+    """Take a step on the same rows with both backends; compare their gradients and speeds."""
+    from pz_agents.llm_rl.trl_backend.models import TrlModels
+
+    model = build_model(folder)
+    learner = _make_learner(model)
+    settings = learner.settings.model_copy(update={"backend": "trl"})
+    expected, own_speed = _try_learner(learner)
+    del learner
+    gc.collect()  # a small card has room for one
+    gradients, speed = _try_learner(TrlModels(settings, model).updater)
+    error = _relative_difference(expected, gradients)
+    text = (
+        f"the gradients of the backends differ by {error:.2g} of their norm. pz learns from "
+        f"{own_speed:,.0f} tokens a second, and trl from {speed:,.0f}"
+    )
+    if not error < _MOST_GRADIENT_ERROR:
+        raise InfraError(f"{text}. The difference is more than rounding")
+    return text
+
+
+def train_trl_backend(folder: Path) -> str:
+    """Train with ``backend=trl``: a rank with its engine on each of up to two GPUs."""
+    count = min(len(local_devices()), 2) or 1
+    rank = 8 if vllm.runs_on_cpu() else 0  # TRL cannot sync a tied head to that build
+    return (
+        f"{count} x (TRL + engine): {_train(folder, engines=count, backend='trl', lora_rank=rank)}"
+    )
 
 
 def train_by_trl(folder: Path) -> str:
@@ -241,6 +272,16 @@ def _time_updates(learner: PolicyUpdater, lengths: Sequence[int]) -> float:
     return _ROWS * sum(lengths) / (time.perf_counter() - began)
 
 
+def _try_learner(learner: PolicyUpdater) -> tuple[list[torch.Tensor], float]:
+    """Return the gradients of fixed rows, on the host, and then the tokens a second of updates."""
+    rows = [_make_row(ids, 64) for ids in _draw_ids(learner, 128)]
+    learner.accumulate(learner.step_rows(rows))
+    gradients = [weight.grad.cpu() for weight in learner.module.parameters()]
+    learner.module.zero_grad(set_to_none=True)
+    _time_updates(learner, [_ROW_TOKENS])  # makes the optimizer's state
+    return gradients, _time_updates(learner, [_ROW_TOKENS] * _TIMED_UPDATES)
+
+
 def _compare_trie(learner: PolicyUpdater) -> float:
     """Return the relative difference of the gradients of a trie and of padded rows."""
     ids, shared = _draw_ids(learner, 128), 112
@@ -251,5 +292,10 @@ def _compare_trie(learner: PolicyUpdater) -> float:
         torch.autograd.grad(_log_probs(learner, rows, trie).sum(), weights)
         for trie in (False, True)
     )
-    error = sum(float((one - other).norm()) ** 2 for one, other in zip(plain, trie, strict=True))
-    return float((error / sum(float(one.norm()) ** 2 for one in plain)) ** 0.5)
+    return _relative_difference(plain, trie)
+
+
+def _relative_difference(expected: Sequence[torch.Tensor], found: Sequence[torch.Tensor]) -> float:
+    pairs = zip(expected, found, strict=True)
+    error = sum(float((one - other).norm()) ** 2 for one, other in pairs)
+    return float((error / sum(float(one.norm()) ** 2 for one in expected)) ** 0.5)

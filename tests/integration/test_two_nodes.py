@@ -188,6 +188,16 @@ def test_training_equals_one_nodes_and_survives_a_kill(cluster, start, tmp_path)
     assert_no_key(tmp_path, cluster.folder)
 
 
+def test_trl_ranks_train_on_both_nodes(cluster, start, tmp_path):
+    start_node(cluster, "second").write_text(WORDS)
+    arguments = f"{TRAIN} --runtime ray:auto --set backend=trl --set learner_ranks=2 --out ranks"
+    assert "no update" not in finish(start(AGENTS, arguments))
+    assert sorted(os.listdir(tmp_path / "played")) == ["head", "second"]
+    lines = read_metrics(tmp_path / "ranks" / "metrics.jsonl")
+    assert [line["step"] for line in lines] == [1, 2, 3]
+    assert max(line.get("engine_gap", 0) for line in lines) < 1e-3
+
+
 def test_matrix_equals_one_nodes_and_survives_a_kill(cluster, start, tmp_path):
     start_node(cluster, "second").write_text(WORDS)
     driver = start(BENCH, f"{MATRIX} --ray auto --runs two", PZ_HEAD_WAITS="1")

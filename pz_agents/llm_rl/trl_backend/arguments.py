@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +26,8 @@ PASSED = (
 """What the setting ``trl`` may hold. Other arguments are settings of pz, or act in TRL's loop."""
 
 _OPTIMIZERS = ("adamw_torch", "adamw_torch_fused", "adagrad", "rmsprop", "sgd")
+
+_LAUNCHERS = ("ACCELERATE_USE_DEEPSPEED", "ACCELERATE_USE_FSDP", "LOCAL_RANK")
 
 
 def check_backend(settings: TrainSettings) -> None:
@@ -55,6 +58,9 @@ def _list_problems(settings: TrainSettings) -> Iterator[str]:
         yield "`choose=whole` with `learner_ranks`, `engines` or Ray"
     if settings.correction != "none" and settings.engines and isinstance(options, RetryOptions):
         yield "`correction` of retries with `engines`"
+    for name in _LAUNCHERS:
+        if os.environ.get(name, "").lower() not in ("", "false"):
+            yield f"the variable {name} (pz starts the ranks: use no launcher)"
     for path, value in flatten_settings(settings.trl):
         name = ".".join(path)
         if name not in PASSED:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import tempfile
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -110,7 +111,10 @@ def _build_trainer(
     with contextlib.ExitStack() as stack:
         unused = stack.enter_context(tempfile.TemporaryDirectory())
         stack.enter_context(without_progress_bars())
-        arguments = trl.GRPOConfig(unused, **make_arguments(settings, ranks, engine))
+        with warnings.catch_warnings():
+            # Renamed in transformers; only the old name works in all versions we allow.
+            warnings.filterwarnings("ignore", "`gradient_checkpointing`", FutureWarning)
+            arguments = trl.GRPOConfig(unused, **make_arguments(settings, ranks, engine))
         arguments._n_gpu = min(arguments.n_gpu, 1)  # with several visible, TRL would not start
         if engine is not None:
             stack.enter_context(_starting_vllm(folder, engine, settings))

@@ -90,7 +90,7 @@ class TrlTrainer(LanguageModelTrainer):
             spec = engine_model(settings, spec, resources, shortened_context(settings))
         team = self.team = Team(settings, runtime, self.folder, RANK)
         stack.callback(team.close)
-        self.collector = _RankPlayer(settings, team)
+        self.collector = RankPlayer(settings, team)
         self.learner = RunUpdater(self.collector.policy.network, settings)
         if not team.shares_files:
             raise ConfigError(
@@ -101,7 +101,7 @@ class TrlTrainer(LanguageModelTrainer):
         team.ask("open_games", name_registrations(settings), data)
 
 
-class _RankPlayer(Player):
+class RankPlayer(Player):
     """The run's player, which deals its tasks to the learner ranks."""
 
     def __init__(self, settings: TrainSettings, team: Team) -> None:

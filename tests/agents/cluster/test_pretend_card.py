@@ -296,7 +296,8 @@ def test_matrices_are_shared_in_the_engines_type(card):
     assert [*map(tuple, card.call("shared_types"))] == [(1, "float32"), (2, "bfloat16")]
 
 
-@pytest.mark.parametrize("part", [part for part in GPU_PARTS if part != "actors"])
+# Ray counts no pretended card, and TRL does not take the stand-in for vLLM.
+@pytest.mark.parametrize("part", [p for p in GPU_PARTS if p not in ("actors", "trl-backend")])
 def test_a_part_of_the_doctor_runs_on_the_card(card, part):
     [(state, text)], faults = card.call("examine", [part], [])
     assert (state, faults) == ("ok", []), text
