@@ -11,6 +11,7 @@ import contextlib
 import importlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms.parts import Algorithm, Credit, CriticRule, Estimate
@@ -68,6 +69,7 @@ All others train a language model alone. See ``pz_agents.methods``.
 """
 
 _LANGUAGE_MODELS = "pz_agents.llm_rl.trainer:LanguageModelTrainer"
+_ON_TRL = "pz_agents.llm_rl.trl_backend.trainer:TrlTrainer"
 
 _pinned: dict[str, Algorithm] = {}
 """The algorithms of the runs in this process, by name; see ``pin_algorithm``."""
@@ -195,4 +197,9 @@ def load_trainer(name: str) -> type[Trainer]:
 
 def find_trainer(settings: Any) -> type[Trainer]:
     """Return the trainer of a run, given its settings or their plain values."""
-    return load_trainer(trainer_name(dict(settings)))
+    values = dict(settings)
+    name = trainer_name(values)
+    if values.get("backend") == "trl" and name not in TRAINERS:
+        trainer: type[Trainer] = resolve_name(_ON_TRL)
+        return trainer
+    return load_trainer(name)

@@ -96,10 +96,6 @@ class LanguageModelTrainer(Trainer):
         fleet: Fleet | None = None,
         loop: EpisodeTrainer | None = None,
     ) -> None:
-        with pause_gc():
-            from pz_agents.learner.critic import policy_and_critic
-            from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
-
         self.settings, self.folder = settings, folder
         self.wait, self.fleet = wait, fleet
         if fleet is not None:
@@ -111,17 +107,7 @@ class LanguageModelTrainer(Trainer):
         self.done = checkpoint.step_of(resumed) if resumed else 0
         with contextlib.ExitStack() as stack:
             self.store = stack.enter_context(_open_store(folder, resumed, _role(wait)))
-            self.team = stack.enter_context(_team(settings, fleet, folder))
-            self.loop = loop or EpisodeTrainer.of_settings(settings, folder)
-            self.collector, self.learner, self.critic = self.loop.models
-            self.policy, self.state = self.collector.policy, self.collector.state
-            stack.callback(self.collector.close)
-            self.updaters: list[RowUpdater] = [self.learner]
-            if self.critic is not None:
-                self.updaters.append(self.critic)
-            if self.team is not None:
-                source = starting_model(settings.model)
-                self.team.build(policy_and_critic, settings, source, self.updaters)
+            self._load_models(stack, loop)
             explorer_folder = None if wait is None else folder / "weights"
             self.publisher = Publisher(self.learner, self.team, fleet, explorer_folder)
             # Whoever gave the loop may look at its model at any time.
@@ -133,6 +119,25 @@ class LanguageModelTrainer(Trainer):
             self.store.rollback(self.done if resumed or wait is not None else -1)
             self._prepare_steps()
             self._opened = stack.pop_all()
+
+    def _load_models(self, stack: contextlib.ExitStack, loop: EpisodeTrainer | None) -> None:
+        """Load the models and start the learner ranks; ``stack`` closes them."""
+        with pause_gc():
+            from pz_agents.learner.critic import policy_and_critic
+            from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
+
+        settings, folder = self.settings, self.folder
+        self.team = stack.enter_context(_team(settings, self.fleet, folder))
+        self.loop = loop or EpisodeTrainer.of_settings(settings, folder)
+        self.collector, self.learner, self.critic = self.loop.models
+        self.policy, self.state = self.collector.policy, self.collector.state
+        stack.callback(self.collector.close)
+        self.updaters: list[RowUpdater] = [self.learner]
+        if self.critic is not None:
+            self.updaters.append(self.critic)
+        if self.team is not None:
+            source = starting_model(settings.model)
+            self.team.build(policy_and_critic, settings, source, self.updaters)
 
     def _prepare_steps(self) -> None:
         """Set up what steps keep track of, and warn of settings that will not work well."""

@@ -55,7 +55,7 @@ def test_run_stops_without_the_weight_sync(tmp_path, monkeypatch, untied, change
 
 def test_two_fsdp_ranks_sync_their_engines_and_keep_to_a_grammar(tmp_path, monkeypatch, untied):
     monkeypatch.setattr(trainer, "RANK", "trl_toy:ShardingRank")
-    layout = {"engines": 2, "learner_ranks": 2, "choose": "think", "max_new_tokens": 24}
+    layout = {"engines": 2, "learner_ranks": 2, "choose": "think", "max_new_tokens": 48}
     train(TrainSettings(**RUN | layout, model=untied), tmp_path)
     lines = read_metrics(tmp_path / "metrics.jsonl")
     assert np.max([line["engine_gap"] for line in lines]) < 1e-3

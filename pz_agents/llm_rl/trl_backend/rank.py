@@ -15,6 +15,7 @@ from pz_agents.cluster.process_group import Backend, dist
 from pz_agents.cluster.registrations import register_games
 from pz_agents.learner.ranks import Rank
 from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.run_state import Files
 from pz_agents.llm_rl.trl_backend.updater import whole_tensor
 from pz_agents.models import vllm
 from pz_agents.rollout.store import encode
@@ -56,9 +57,13 @@ class TrlRank(Rank):
             check_data(self._settings, data)
         self._player = Player(self._settings, self._models.sampler)
 
-    def play(self, batch: int | None, tasks: list[int], version: int) -> list[bytes]:
-        """Return the encoded episodes of some tasks of ``batch``; None: held-out episodes."""
+    def play(self, batch: int | None, tasks: list[int], version: int, state: Files) -> list[bytes]:
+        """Return the encoded episodes of some tasks of ``batch``; None: held-out episodes.
+
+        ``version`` is that of the weights, and ``state`` the algorithm's state and agent's memory.
+        """
         torch.set_num_threads(self._threads)
+        self._player.state.load(state)
         self._models.wake(version)
         if batch is not None:
             return [*map(encode, self._player.play(batch, tasks))]

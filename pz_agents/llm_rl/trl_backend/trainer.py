@@ -72,7 +72,8 @@ class TrlTrainer(LanguageModelTrainer):
             models = TrlModels(settings, starting_model(settings.model))
             self.collector, self.learner = Player(settings, models.policy), models.updater
         stack.callback(self.collector.close)
-        self.policy, self.updaters = self.collector.policy, [self.learner]
+        self.policy, self.state = self.collector.policy, self.collector.state
+        self.updaters = [self.learner]
 
     def _start_ranks(self, stack: contextlib.ExitStack) -> None:
         from pz_agents.cluster.engine import engine_model
@@ -119,6 +120,6 @@ class RankPlayer(Player):
         return self._deal(None, list(numbers))
 
     def _deal(self, batch: int | None, tasks: list[int]) -> list[Trajectory]:
-        size = self._team.size
-        shares = [[batch, tasks[rank::size], self.policy.version] for rank in range(size)]
+        size, version, files = self._team.size, self.policy.version, dict(self.state.files)
+        shares = [[batch, tasks[rank::size], version, files] for rank in range(size)]
         return [decode(blob) for blobs in self._team.ask_each("play", shares) for blob in blobs]

@@ -126,10 +126,12 @@ class TrlUpdater(RunUpdater):
         self._choose_head(step.rows)
         return super().prepare(step)
 
-    def per_token(self, rows: Sequence[TrainRow]) -> list[NDArray[np.float32]]:
-        """Return ``measure`` [L] of each row; a rank leaves the rows of other ranks empty."""
+    def per_token(
+        self, rows: Sequence[TrainRow], measure: str = "measure"
+    ) -> list[NDArray[np.float32]]:
+        """Return [L] the method ``measure`` of each row; a rank leaves other ranks' rows empty."""
         self._choose_head(rows)
-        measured = super().per_token(rows)
+        measured = super().per_token(rows, measure)
         for part in self._wrapped.modules():  # the head stays gathered until a backward pass
             if isinstance(part, FSDPModule):
                 part.reshard()

@@ -142,6 +142,14 @@ def test_workers_play_with_the_logged_state(settings, tmp_path, runtime_name):
         assert column(tmp_path / "run", name) == [0, 1, 2]
 
 
+def test_trl_ranks_play_with_the_logged_state(settings, tmp_path):
+    given = {"agent": f"{tmp_path}/noting.py:Noting", "backend": "trl"}
+    train(settings(**given, steps=1), tmp_path / "run")
+    train(settings(**given, learner_ranks=2), tmp_path / "run")
+    for name in ("played", "state/level", "agent/played"):
+        assert column(tmp_path / "run", name) == [0, 1, 2]
+
+
 def test_explorer_plays_with_the_logged_state(settings, tmp_path):
     def wait(ready, needed):
         explore(settings(), tmp_path / "run", goes_on=iter([True, True, False]).__next__)

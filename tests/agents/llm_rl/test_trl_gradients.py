@@ -5,12 +5,15 @@ needed new weights. The gradient of the second update is compared, on the rows t
 """
 
 import contextlib
+from pathlib import Path
 
+import numpy as np
 import pytest
 import safetensors.torch
 import torch
 from rank_toy import before_steps
 
+from pz_agents.algorithms.context import CreditContext, assign_credit
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.learner.ranks import Team
 from pz_agents.learner.state import trained_weights
@@ -36,14 +39,18 @@ LINE = {
     **{"groups_per_step": 3, "group_size": 4, "max_turns": 3, "max_new_tokens": 16},
     "max_tokens_per_microbatch": 600,
 }
+BOXES = {**LINE, "env": "pz/Sokoban-v0", "env_kwargs": {"size": 5, "boxes": 1, "min_pushes": 1}}
+EXAMPLES = Path(__file__).parents[3] / "examples"
 CASES = {
     "grpo": {**MATH, "options": {"beta": 0.05, "entropy_coef": 0.01}},
     "opmd": {**MATH, "algorithm": "opmd", "options": {"beta": 0.05}, "temperature": 0.8},
     "raft": {**MATH, "algorithm": "raft"},
     "r3l": {**LINE, "algorithm": "r3l", "options": {"retry_losses": True, "beta": 0.05}},
-    "grammar": {**LINE, "choose": "think", "max_new_tokens": 24},
+    "grammar": {**LINE, "choose": "think", "max_new_tokens": 48, "max_turns": 1},
     "lora": {**MATH, "lora_rank": 4, "options": {"beta": 0.05}, "gradient_checkpointing": True},
     "kl_reward": {**MATH, "kl_reward": 0.05, "trained_layers": 1, "correction": "token_truncate"},
+    "scored": {**LINE, "algorithm": f"{EXAMPLES}/self_distill.py", "options": {"weight": 1.0}},
+    "imitated": {**BOXES, "algorithm": f"{EXAMPLES}/expert_prefix.py"},
     "one row": {**MATH, "algorithm": "raft"},  # so that a rank has none
 }
 WRAPPERS = {"ddp": "DistributedDataParallel", "fsdp": "FSDP"}
@@ -60,7 +67,10 @@ def play_rows(case, player, learner, step):
     player.policy.version = learner.updates
     episodes = learner.with_kl_in_rewards(player.play(step))
     assert case != "r3l" or any(episode.kind == "retry" for episode in episodes)
-    rows = player.algorithm.credit(episodes, player.options).rows
+    with player.state.restore() as state:
+        context = CreditContext(step, state, lambda: player.policy, learner.score_rows)
+        rows = assign_credit(player.algorithm, episodes, player.options, context).rows
+    assert case != "imitated" or any(row.imitated is not None for row in rows)
     return rows[:1] if case == "one row" else rows
 
 
@@ -73,6 +83,8 @@ def measure_distance(case, player, learner, read_gradients):
     settings = TrainSettings(**COMMON | CASES[case])
     expected = PolicyUpdater(load_model(settings.model).network, settings)
     expected.write_tensors("weights", trained_weights(learner.module))
+    scores = [np.concatenate(each.score_rows(rows)) for each in (learner, expected)]
+    np.testing.assert_allclose(*scores, atol=1e-4)
     loss = expected.accumulate(expected.step_rows(rows))
     metrics = update_policy(learner, 2, rows)
     assert (learner.updates, metrics["loss"]) == (2, pytest.approx(float(loss), abs=1e-5))
@@ -83,7 +95,8 @@ def measure_distance(case, player, learner, read_gradients):
     assert metrics["grad_norm"] == pytest.approx(float(norm), rel=1e-4)
     error = torch.nn.utils.get_total_norm([gradients[name] - wanted[name] for name in wanted])
     print(  # noqa: T201
-f"{case}: {len(rows)} rows, {metrics['micro_batches']:g} passes, {error / norm:.1e}")
+        f"{case}: {len(rows)} rows, {metrics['micro_batches']:g} passes, {error / norm:.1e}"
+    )
     return error / norm
 
 

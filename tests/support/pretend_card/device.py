@@ -111,6 +111,8 @@ class _CudaRules(TorchDispatchMode):
                 _tag(args[0], place_of(args[1]))
             return operation(*args, **kwargs)
         place = self._check(operation, args, kwargs)
+        if operation is _aten.addmm.dtype_out:  # 16-bit factors of a float32 sum: CUDA alone has it
+            operation, args = _aten.addmm.out, [tensor.float() for tensor in args[:3]]
         result = operation(*args, **kwargs)
         if operation.overloadpacket is _aten.lift_fresh:
             return _tag(result, UNKNOWN)

@@ -4,6 +4,7 @@ import contextlib
 import io
 import json
 import logging
+import os
 import sys
 import traceback
 from pathlib import Path
@@ -219,7 +220,8 @@ def _fails(words):
     from pz_agents import cli
 
     try:
-        with mock.patch.object(sys, "argv", ["pz-agents", *words]):
+        # A rank of TRL sets variables, and here it is a thread.
+        with mock.patch.object(sys, "argv", ["pz-agents", *words]), mock.patch.dict(os.environ):
             cli.main()
     except SystemExit as end:
         return bool(end.code)
