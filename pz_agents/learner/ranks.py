@@ -457,6 +457,10 @@ class Team:
         """Call a method of every rank and return the answers; one that fails ends the wait."""
         return self.ask_each(method, [arguments] * self.size)
 
+    def forget_failure(self) -> None:
+        """Take calls again after one that failed where no rank waits for another."""
+        self._failure = None
+
     def close(self) -> None:
         """End the ranks."""
         for handle in self.handles:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from pz_agents.cluster.node_needs import check_nodes, describe_data, list_games
 from pz_agents.cluster.placement import reserve_resources, resources_of
 from pz_agents.cluster.registrations import name_registrations
+from pz_agents.errors import AgentError
 from pz_agents.learner.memory import shortened_context
 from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.trainer import LanguageModelTrainer
@@ -25,7 +26,7 @@ from pz_agents.runtime import open_runtime
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.trainer import Trainer
 from pz_agents.types import Trajectory
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, EnvError
 from pz_envs.imports import pause_gc
 
 if TYPE_CHECKING:
@@ -122,4 +123,9 @@ class RankPlayer(Player):
     def _deal(self, batch: int | None, tasks: list[int]) -> list[Trajectory]:
         size, version, files = self._team.size, self.policy.version, dict(self.state.files)
         shares = [[batch, tasks[rank::size], version, files] for rank in range(size)]
-        return [decode(blob) for blobs in self._team.ask_each("play", shares) for blob in blobs]
+        try:
+            answers = self._team.ask_each("play", shares)
+        except (AgentError, EnvError):
+            self._team.forget_failure()  # so that the last step can still be saved
+            raise
+        return [decode(blob) for blobs in answers for blob in blobs]

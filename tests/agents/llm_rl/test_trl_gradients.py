@@ -53,6 +53,7 @@ CASES = {
     "imitated": {**BOXES, "algorithm": f"{EXAMPLES}/expert_prefix.py"},
     "one row": {**MATH, "algorithm": "raft"},  # so that a rank has none
 }
+METHODS = ("grpo", "opmd", "raft", "r3l")
 WRAPPERS = {"ddp": "DistributedDataParallel", "fsdp": "FSDP"}
 
 
@@ -94,12 +95,10 @@ def measure_distance(case, player, learner, read_gradients):
     norm = torch.nn.utils.get_total_norm([*wanted.values()])
     assert metrics["grad_norm"] == pytest.approx(float(norm), rel=1e-4)
     error = torch.nn.utils.get_total_norm([gradients[name] - wanted[name] for name in wanted])
-    print(  # noqa: T201
-        f"{case}: {len(rows)} rows, {metrics['micro_batches']:g} passes, {error / norm:.1e}"
-    )
     return error / norm
 
 
+@pytest.mark.sweep_all_but(*METHODS, "lora", "imitated")
 @pytest.mark.parametrize("case", CASES)
 def test_one_process_has_pzs_gradient(case):
     settings = TrainSettings(**COMMON | CASES[case], backend="trl")
@@ -109,6 +108,9 @@ def test_one_process_has_pzs_gradient(case):
     assert measure_distance(case, player, models.updater, lambda: kept) < 1e-4
 
 
+@pytest.mark.sweep_all_but(
+    *(f"{case}-{layout}" for case in (*METHODS, "one row") for layout in WRAPPERS), "scored-fsdp"
+)
 @pytest.mark.parametrize("layout", WRAPPERS)
 @pytest.mark.parametrize("case", CASES)
 def test_two_ranks_have_pzs_gradient(team, case, layout):

@@ -326,3 +326,8 @@ def _patch_nccl():
     torch.distributed.init_process_group = init_process_group
     torch.distributed.is_nccl_available = lambda: True
     torch.distributed.device_mesh.get_backend = lambda *_: "nccl"
+    # What torch would choose by itself, for pickled objects and for a mesh that nobody names.
+    torch.distributed.distributed_c10d._get_object_coll_device = lambda group=None: (
+        "cuda" if record.uses_nccl else "cpu"
+    )
+    torch._C._get_accelerator = lambda *_: torch.device("cuda")
