@@ -20,6 +20,8 @@ class Agent(Protocol):
         needs_admissible_commands: True asks the environment to list them in ``info``. Where it is
             absent, ``load_agent`` sets it for an agent whose code reads them.
         reset_options: options for ``env.reset`` (the expert uses ``{"expert": True}``).
+        one_episode_at_a_time: True plays episodes one after another, as a Gymnasium loop does.
+            It is the default of a function; one without a memory is faster with False.
     """
 
     def act(self, turns: Sequence[Turn]) -> Sequence[Action | str]:

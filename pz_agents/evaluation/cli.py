@@ -31,6 +31,10 @@ if TYPE_CHECKING:
 
 _SLOTS = 64
 """Episodes that a trained method's agent has room for by default."""
+_ONE_AT_A_TIME = (
+    "--concurrency has no effect: the agent plays one episode at a time, so that its memory holds. "
+    "If it has none, give it the attribute one_episode_at_a_time = False"
+)
 
 
 def evaluate(
@@ -64,7 +68,7 @@ def evaluate(
     seed: Annotated[int, typer.Option(help="Decides the agent's randomness.", min=0)] = 0,
     max_turns: Annotated[
         int | None,
-        typer.Option(help="Most turns of an episode. [default: the run's, else 100]", min=1),
+        typer.Option(help="Most turns of an episode. [default: the run's, else the game's]", min=1),
     ] = None,
     concurrency: Annotated[
         int | None,
@@ -95,6 +99,7 @@ def evaluate(
     from pz_agents.evaluation.plan import default_env, find_record, find_trainer, plan_play
     from pz_agents.evaluation.trained import run_agent
     from pz_agents.policy_records.runs import read_run_settings
+    from pz_agents.rollout.loop import plays_one_at_a_time
     from pz_agents.sdk.changes import describe_change, watch_changes
     from pz_agents.sdk.loading import is_run, needs_model
     from pz_envs.catalog import find
@@ -140,12 +145,15 @@ def evaluate(
         say(note.text, err=True)
     for line in plan.lines:
         say(line, err=True)
+    asks_for_batches = concurrency is not None and concurrency > 1
     concurrency = concurrency or _default_concurrency(model)
     with _meter(max_usd, prices or ()):
         slots = max(concurrency, _SLOTS)
         player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, slots)
         if agent == "tools" and (names := getattr(player, "tool_names", ())):
             say(f"tools: {', '.join(names)}", err=True)
+        if asks_for_batches and plays_one_at_a_time(player):
+            say(f"warning: {_ONE_AT_A_TIME}", err=True)
         watched = watch_changes(player, getattr(player, "model", None))
         played = _play(watched, env, count, plan, seed=seed, concurrency=concurrency)
     _report(played, policy, as_json)
@@ -244,7 +252,6 @@ def _load_player(
 def _play(
     player: Agent, env: str, count: int | None, plan: PlayPlan, *, seed: int, concurrency: int
 ) -> list[Trajectory]:
-    from pz_agents.evaluation.plan import MAX_TURNS
     from pz_agents.evaluation.progress import Progress
     from pz_agents.prompting.agents import ZeroShot
     from pz_agents.protocols import PlaysEpisodes
@@ -266,7 +273,7 @@ def _play(
             kept.open(make, env)
             if isinstance(player, PlaysEpisodes):  # it makes its own games
                 kept.close()
-        turns = plan.max_turns or max(MAX_TURNS, make.turn_limit)
+        turns = plan.max_turns or make.turn_limit
         # A trained folder plays as in its run, where only the turns end an episode.
         is_trained = "folder" in plan.agent_kwargs
         streaks = {"invalid_streak": turns, "repeats": turns} if is_trained else {}
@@ -299,6 +306,8 @@ def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
         say(f"{_headline(figures)}{doubts}.", err=True)
     elif doubts:
         say(f"The mean reward is {figures['reward']:.4g}{doubts}.", err=True)
+    if not as_json:
+        say("\nAll metrics, for programs (--json prints them as JSON):", err=True)
     _print_figures(figures, as_json)
     _say_overlap(policy, map(episode_key, played))
     for text in list_findings([EpisodeLog.of(item) for item in played if not item.error]).values():

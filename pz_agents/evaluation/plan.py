@@ -28,9 +28,6 @@ from pz_agents.sdk.loading import is_program, load_object, needs_model
 from pz_agents.training.inputs import find_working_folder
 from pz_envs.errors import ConfigError
 
-MAX_TURNS = 100
-"""The turn limit where neither the user nor a record gives one, unless the game's is higher."""
-
 
 @dataclass(frozen=True, slots=True)
 class PlayPlan:

@@ -6,12 +6,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal
 
-from pz_agents.protocols import Agent
+from pz_agents.protocols import Agent, AgentFunction, PlaysEpisodes
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.failures import select_scored
@@ -19,6 +20,7 @@ from pz_agents.rollout.loop import run_episodes
 from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs import catalog
+from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import evaluation_seed
 from pz_envs.twx.repeats import first_equal_task
@@ -29,10 +31,12 @@ MAX_EPISODES = 1_000_000
 _Z = 1.959963984540054
 """A normal variable lies within so many standard deviations 95 times in 100."""
 _TIE = 1e-12
+_WRAP_FUNCTION = "pz_agents.sdk.loading:wrap_function"
+"""What makes an agent of a function. It builds on this package."""
 
 
 def play_held_out(
-    agent: Agent,
+    agent: Agent | AgentFunction,
     env_id: str,
     episodes: int | Literal["all"] | Sequence[int],
     *,
@@ -44,30 +48,37 @@ def play_held_out(
     """Play held-out episodes and yield each as it ends, with its number as its key.
 
     Args:
-        agent: plays; one that needs the admissible commands is given them.
+        agent: plays; one that needs the admissible commands is given them. A function
+            ``(observation, info) -> reply`` plays one episode at a time.
         env_id: full id of the environment, whose evaluation split is played.
         episodes: how many, ``all`` for each task of a finite set once, or the numbers themselves.
         env_kwargs: arguments for the environment.
         make: makes the environment in place of the catalogue.
         first_seed: environment seed of episode 0, where ``make`` numbers its tasks itself.
         **options: of ``run_episodes``; the episodes do not depend on the ``seed`` among them.
-            ``limits`` and ``seed`` may be left out.
+            ``seed`` may be left out. Without ``limits``, the game's own turn limit holds.
 
     Raises:
         ConfigError: the environment cannot be made so, ``all`` its tasks cannot be counted, or
             there are more than ``MAX_EPISODES`` episodes.
         FailureBudgetError: so many episodes failed that the evaluation is broken.
     """
+    is_agent = hasattr(agent, "act") or isinstance(agent, PlaysEpisodes)
+    player: Any = agent if is_agent else catalog.load_object(_WRAP_FUNCTION)(agent)
     kwargs = env_kwargs or {}
+    if "limits" not in options:
+        options["limits"] = Limits()
+        with contextlib.suppress(ConfigError):  # only `make` may know the id
+            options["limits"] = Limits(turns=find_turn_limit(env_id, kwargs))
     if make is None:
-        settings = held_out_kwargs(agent, env_id, kwargs, options.get("concurrency", 1))
+        settings = held_out_kwargs(player, env_id, kwargs, options.get("concurrency", 1))
         make = partial(catalog.make_env, purpose="eval", **settings)
     if episodes == "all":
         episodes = catalog.count_tasks(env_id, **kwargs)
     check_episodes(episodes if isinstance(episodes, int) else len(episodes))
     numbers = range(episodes) if isinstance(episodes, int) else episodes
     specs = list_held_out(env_id, numbers, first_seed)
-    return run_episodes(agent, specs, make_env=make, **{"limits": Limits(), "seed": 0, **options})
+    return run_episodes(player, specs, make_env=make, **{"seed": 0, **options})
 
 
 def held_out_kwargs(

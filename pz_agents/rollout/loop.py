@@ -105,7 +105,8 @@ def run_episodes(
             admissible commands if ``agent.needs_admissible_commands``.
         limits: when an episode is cut short.
         seed: of the run; only the agent's randomness depends on it.
-        concurrency: most episodes alive at once; fewer where an engine's cache holds fewer.
+        concurrency: most episodes alive at once; fewer where an engine's cache holds fewer, and
+            one if ``agent.one_episode_at_a_time``.
         kept: environments of earlier calls with the same ``make_env``; they stay open for the next.
         together: ask the agent only when every live episode waits for it; then batches do not
             depend on the clock.
@@ -119,6 +120,8 @@ def run_episodes(
     """
     if concurrency < 1:
         raise ConfigError(f"concurrency must be at least 1; got {concurrency}")
+    if plays_one_at_a_time(agent):
+        concurrency = 1
     if isinstance(agent, PlaysEpisodes):
         yield from agent.play_episodes(
             specs, make_env=make_env, limits=limits, seed=seed, concurrency=concurrency
@@ -129,6 +132,14 @@ def run_episodes(
         yield from rollout.run()
     finally:
         rollout.close()
+
+
+def plays_one_at_a_time(agent: Any) -> bool:
+    """Return whether an agent, or one in pz's recorders, must not get mixed episodes."""
+    if getattr(agent, "one_episode_at_a_time", False) is True:
+        return True
+    is_wrapper = type(agent).__module__.startswith("pz_agents.") and hasattr(agent, "_agent")
+    return is_wrapper and plays_one_at_a_time(agent._agent)
 
 
 @dataclass(slots=True)

@@ -44,7 +44,7 @@ from pz_agents.types import Episode, Trajectory, Turn
 
 CHANGED = (
     "the agent changed while it was scored: it learned from the test tasks, so its score depends "
-    "on the concurrency. Give it the methods learn, save and load, and train it: pz-agents train "
+    "on their order. Give it the methods learn, save and load, and train it: pz-agents train "
     "--algorithm learn --agent AGENT --env ID --preset recommended"
 )
 STATE_CHANGED = (

@@ -17,7 +17,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from pz_agents._legacy.names import CURRENT_MODULES
 from pz_agents._legacy.run_names import follow_run_name
@@ -288,17 +288,35 @@ class ExpertAgent(CallableAgent):
 
 
 class _FunctionAgent(CallableAgent):
-    """A plain function as an agent; it may have the optional attributes of an ``Agent``."""
+    """A plain function as an agent; it may have the optional attributes of an ``Agent``.
+
+    It is told nothing of episodes, so its memory, if it has one, holds one episode at a time.
+    """
+
+    one_episode_at_a_time = True
 
     def __init__(self, function: AgentFunction) -> None:
         self._function = function
         for holder in (getattr(function, "func", None), function):  # a partial has its function's
-            for name in ("needs_admissible_commands", "reset_options"):
+            for name in ("needs_admissible_commands", "reset_options", "one_episode_at_a_time"):
                 if hasattr(holder, name):
                     setattr(self, name, getattr(holder, name))
 
     def act(self, turns: Sequence[Turn]) -> list[Action | str]:
         return [self._function(turn.observation, turn.info) for turn in turns]
+
+
+def wrap_function(function: AgentFunction) -> Agent:
+    """Return a function ``(observation, info) -> reply`` as the agent that ``load_agent`` makes.
+
+    Raises:
+        AgentError: it takes other arguments, or is asynchronous.
+    """
+    is_plain = callable(function) and not inspect.isclass(function) and _is_plain(function)
+    agent: Any = _FunctionAgent(function) if is_plain else function
+    _check_act(getattr(function, "__name__", "the agent"), agent)
+    _ask_for_commands(agent)
+    return cast(Agent, agent)
 
 
 def _ask_for_commands(agent: Any) -> None:
@@ -446,7 +464,7 @@ def _check_act(spec: str, agent: Any) -> None:
             "or is a function (observation, info) -> reply"
         )
     function = agent._function if isinstance(agent, _FunctionAgent) else act
-    if inspect.iscoroutinefunction(function):
+    if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
         raise AgentError(f"{spec} is asynchronous; act must be a plain function")
     required = len(_required(act))
     accepts = _parameters(act)

@@ -160,6 +160,9 @@ def rule_agent(observation: str, info: Mapping[str, Any]) -> str:
     return "click[< prev]"
 
 
+vars(rule_agent)["one_episode_at_a_time"] = False  # it has no memory
+
+
 def informed_agent(observation: str, info: Mapping[str, Any]) -> str:
     """Return the action of ``rule_agent``, unless the oracle would click a result or an option.
 
