@@ -98,6 +98,7 @@ def evaluate(
     from pz_agents.data.own_files import describe_split
     from pz_agents.evaluation.plan import default_env, find_record, find_trainer, plan_play
     from pz_agents.evaluation.trained import run_agent
+    from pz_agents.models.bundled_tasks import describe_unfit_model
     from pz_agents.policy_records.runs import read_run_settings
     from pz_agents.rollout.loop import plays_one_at_a_time
     from pz_agents.sdk.changes import describe_change, watch_changes
@@ -145,6 +146,8 @@ def evaluate(
         say(note.text, err=True)
     for line in plan.lines:
         say(line, err=True)
+    if unfit := describe_unfit_model(policy, env, plan.env_kwargs):
+        say(f"warning: {unfit}", err=True)
     asks_for_batches = concurrency is not None and concurrency > 1
     concurrency = concurrency or _default_concurrency(model)
     with _meter(max_usd, prices or ()):

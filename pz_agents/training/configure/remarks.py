@@ -6,9 +6,12 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
+from pz_agents.data import QUESTIONS_ENV
 from pz_agents.methods import method_name
+from pz_agents.models.bundled_tasks import describe_unfit_model
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.training.configure.auto import describe_choices
+from pz_agents.training.configure.cases import list_games
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.origins import DEFAULT, flatten_settings
 from pz_agents.training.configure.presets import (
@@ -90,7 +93,17 @@ def list_remarks(settings: RunSettings) -> list[str]:
         lines = [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
     lines.append(settings.origin_of("world_model").warning)
     lines += [_describe_long_warm_start(settings), _describe_override(settings)]
-    return list(filter(None, [*lines, describe_toy(settings)]))
+    return list(filter(None, [*_list_unfit_models(settings), *lines, describe_toy(settings)]))
+
+
+def _list_unfit_models(settings: RunSettings) -> list[str]:
+    """Return a warning for each game that the run's bundled model cannot read."""
+    values = settings.resolved()
+    model = (values.get("language") or values).get("model") or ""
+    trainer = "" if isinstance(settings, TrainSettings) else settings.algorithm
+    games = list_games(values, trainer) or [(QUESTIONS_ENV, {})]
+    texts = (describe_unfit_model(model, env, kwargs) for env, kwargs in games)
+    return [f"warning: {text}" for text in dict.fromkeys(texts) if text]
 
 
 def _describe_recommended(settings: RunSettings) -> str:

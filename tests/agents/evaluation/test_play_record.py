@@ -154,7 +154,8 @@ def test_rows_are_asked_in_every_later_stage_as_imitation_taught_them(episodes, 
 def test_eval_shows_progress_and_says_early_that_replies_never_end(monkeypatch):
     monkeypatch.setattr(progress, "_PIPED_SECONDS", 0.0)
     flags = ("--env", "pz/NumberLine-v0", "--max-turns", 5, "--set", "max_new_tokens=1")
-    lines = pz("eval", "--model", "tiny", "-n", 4, *flags).stderr.splitlines()
+    *lines, gap, label = pz("eval", "--model", "tiny", "-n", 4, *flags).stderr.splitlines()
+    assert (gap, label.partition(" (")[0]) == ("", "All metrics, for programs")
     (warning,) = [index for index, line in enumerate(lines[:-1]) if "replies were cut" in line]
     assert lines[warning - 1] == "0 of 4 episodes, 15 replies"
     assert lines[-3].startswith("4 of 4 episodes")

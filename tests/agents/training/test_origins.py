@@ -140,3 +140,21 @@ def test_a_preset_that_overrides_anothers_method_is_named():
 
     assert "preset paper: `language.kind` is own (preset cpu), not reason" in remarks("paper,cpu")
     assert "no longer" not in remarks("paper,lora") + remarks("paper --set language.kind=score")
+
+
+@pytest.mark.parametrize(
+    ("words", "warning"),
+    [
+        ("--model mini-math --env pz/DAPOMath-v0", "cannot read real math"),
+        ("--model mini --env pz/GSM8K-v0", "cannot read real math"),
+        ("--algorithm priorzero --model mini-math --env pz/GSM8K-v0", "cannot read real math"),
+        ("--model mini-math --env pz/Math-v0 --set env_kwargs.level=4", "of level 1"),
+        ("--model mini-countdown --env pz/Math-v0", "made for countdown"),
+        ("--model mini --env pz/ALFWorld-v0 --set env_kwargs.goals=human", "templated goals"),
+        ("--model mini-math --env pz/Math-v0", ""),
+        (f"--model mini {LINE}", ""),
+    ],
+)
+def test_bundled_model_warns_of_tasks_that_it_cannot_read(words, warning):
+    lines = [line for line in list_remarks(build(words)) if line.startswith("warning: ")]
+    assert [warning in line and "--model" in line for line in lines] == [True] * bool(warning)
