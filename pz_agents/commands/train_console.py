@@ -23,8 +23,9 @@ from pz_agents.methods import LEARN, method_name
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.calling import spell_make_env
 from pz_agents.sdk.loading import BUILT_IN
+from pz_agents.training.checkpoint import FINISH
 from pz_agents.training.ending import advise_training_on, read_ending
-from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
+from pz_agents.training.metrics import describe_retries, epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import describe_time_left, show_notice, show_status
 from pz_agents.training.resuming import find_decay
 from pz_agents.training.run_notes import WARNINGS, read_rollouts, read_warnings
@@ -157,6 +158,8 @@ def show_result(settings: Any, folder: Path, policy: Path) -> None:
     verdict, evaluation = read_verdict(folder), last_evaluation(folder)
     if evaluation:
         typer.echo(f"{evaluation} ({settings.eval_episodes} episodes)")
+    if retries := describe_retries(folder):
+        say(retries)
     if verdict is not None:
         say(str(verdict))
         if not verdict.learned and read_warnings(folder):
@@ -190,7 +193,7 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
         yield "the model", f"pz-agents eval --agent {run} --set mode=zeroshot"
         flags = ["--algorithm", "grpo", "--preset", "recommended", "--out", f"{folder}-grpo"]
         yield "train on", f"pz-agents train --from {run} {shlex.join(flags)}"
-    elif not find_decay(settings):
+    elif not (find_decay(settings) or (folder / FINISH).exists()):
         words = advise_training_on(settings, read_ending(folder, settings), str(folder))
         yield "train on", shlex.join(words)
     if agent in BUILT_IN:

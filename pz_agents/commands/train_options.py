@@ -81,12 +81,14 @@ def choose_settings(
     from pz_agents._legacy.last_env import keep_last_env
     from pz_agents.policy_records.play import PlayRecord
     from pz_agents.training.configure.loading import build_settings, change_settings, read_settings
+    from pz_agents.training.ending import read_ending
     from pz_agents.training.resuming import keep_stored_values
 
     resume = options.get("resume", "auto")
     goes_on = from_run is None and names_no_tasks(options)
     if out is not None and goes_on and (saved := read_settings(out)):
-        changed = change_settings(saved, _read_options(options, data_split="both"))
+        changes = _read_options(options, data_split="both")
+        changed = change_settings(saved, changes, read_ending(out, saved))
         return keep_stored_values(changed, out, resume), out
     options = keep_last_env(options, out)
     source = str(options["config"] or "train")

@@ -59,6 +59,8 @@ def advise_training_on(settings: Any, ending: Ending, run: str) -> tuple[str, ..
     if ending.reason == "max_env_steps":
         budget = f"max_env_steps={2 * settings.max_env_steps}"
         return *resume, "--steps", str(max(steps, settings.steps)), "--set", budget
+    if ending.reason == "early_stopping":
+        return *resume, "--steps", str(max(steps, settings.steps))
     may_lower = has_open_length(settings) and steps < settings.steps
     if ending.reason != "steps" and steps <= settings.steps and not may_lower:
         steps = 2 * settings.steps

@@ -152,7 +152,10 @@ class Steps:
     def _report_stop(self, reason: StopReason) -> None:
         settings, text = self.settings, f"stopped after step {self.done}"
         if reason == "early_stopping":
-            _logger.warning("stopped early after step %d: %s", self.done, settings.early_stopping)
+            text = "stopped early after step %d: %s (`early_stopping=null` goes on)"
+            _logger.warning(text, self.done, settings.early_stopping)
+        elif reason == "requested" and (file := self.folder / checkpoint.FINISH).exists():
+            announce(f"{text}: the file {file} ends the run; delete it to train on")
         elif reason == "steps" and has_open_length(settings) and settings.stop_early:
             announce(f"{text}: that is the limit, `steps`")
         elif reason in ("converged", "max_env_steps"):

@@ -53,7 +53,7 @@ from pz_agents.training.configure.recommended import explain_rule, lacks_model, 
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.route import Route, choose_route
 from pz_agents.training.configure.sources import list_sources, resolve
-from pz_agents.training.ending import has_open_length
+from pz_agents.training.ending import Ending
 from pz_agents.training.resuming import keep_stored_values, read_resumed_values, read_stored_run
 from pz_agents.training.settings import (
     RunSettings,
@@ -370,10 +370,13 @@ def read_settings(folder: Path) -> Any:
     return settings._with_origins({(): DEFAULT._replace(is_stored=True), **stored})
 
 
-def change_settings(saved: SomeSettings, given: Mapping[str, Any]) -> SomeSettings:
+def change_settings(
+    saved: SomeSettings, given: Mapping[str, Any], ending: Ending | None = None
+) -> SomeSettings:
     """Return the settings of a stored run with those that are ``given`` now, such as more steps.
 
-    Whether the run can go on with them is checked when it is resumed.
+    Whether the run can go on with them is checked when it is resumed. Given steps are all taken:
+    they switch off `stop_early`, and an `early_stopping` that caused the run's ``ending``.
 
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or the algorithm is another.
@@ -399,8 +402,11 @@ def change_settings(saved: SomeSettings, given: Mapping[str, Any]) -> SomeSettin
     ]
     if "epochs" in changes:
         del values["steps"]
-    if has_open_length(saved) and changes.get("steps", saved.steps) != saved.steps:
-        changes.setdefault("stop_early", False)  # given steps are all taken, as in a new run
+    if changes.keys() & {"steps", "epochs"}:
+        if values.get("stop_early"):
+            changes.setdefault("stop_early", False)
+        if ending is not None and ending.reason == "early_stopping":
+            changes.setdefault("early_stopping", None)
     new = merge_sources([*sources, Source(USER, type(saved)._read_given(changes))])
     merged = Merged(merge_settings(values, new.values), replace_origins(saved.origins, new.origins))
     return parse_merged(type(saved), merged, "train")

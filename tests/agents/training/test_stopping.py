@@ -16,9 +16,12 @@ from golden_losses import golden_cases
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
+import pz_agents
 from pz_agents import cli
 from pz_agents.errors import AgentError
 from pz_agents.training import checkpoint
+from pz_agents.training.configure.loading import change_settings, read_settings, settings_of
+from pz_agents.training.ending import advise_training_on, read_ending
 from pz_agents.training.metrics import (
     DETAILS,
     _curves,
@@ -184,6 +187,25 @@ def test_a_run_that_stopped_early_stays_stopped(stopped, micro, tmp_path):
     chosen = json.loads((stopped / "config.json").read_text())
     train(TrainSettings(**chosen), stopped)
     assert len(read_metrics(stopped / "metrics.jsonl")) == 4
+
+
+@pytest.mark.slow
+def test_given_steps_are_all_taken_after_an_early_stop(stopped, tmp_path):
+    copy = shutil.copytree(stopped, tmp_path / "copy")
+    stored = read_settings(copy)
+    words = advise_training_on(stored, read_ending(copy, stored), str(copy))
+    assert words[-2:] == ("--steps", str(stored.steps))
+    pz_agents.train(out=copy, steps=stored.steps)
+    assert len(read_metrics(copy / "metrics.jsonl")) == stored.steps
+
+
+@pytest.mark.parametrize("method", ["priorzero", "unizero", "planner"])
+def test_given_steps_switch_off_stop_early_though_they_equal_the_limit(method):
+    saved = settings_of({"algorithm": method, "preset": "recommended", "env": "pz/NumberLine-v0"})
+    saved = change_settings(saved, {"stop_early": True})
+    assert change_settings(saved, {"threads": 1}).stop_early
+    assert not change_settings(saved, {"steps": saved.steps}).stop_early
+    assert change_settings(saved, {"steps": saved.steps, "stop_early": True}).stop_early
 
 
 def test_the_log_has_a_line_a_step_and_the_warnings_of_the_run_alone(stopped):
