@@ -220,7 +220,8 @@ def train(
 ) -> None:
     """Train a model; the same command resumes a run that was cut short.
 
-    Settings come from presets, then --config, then the other options, then --set; the last wins.
+    Begin with --preset recommended. Settings come from presets, then --config, then the other
+    options, then --set; the last wins.
     """
     show_wait("loading the libraries, and choosing the settings")
     from pz_agents.algorithms import find_trainer

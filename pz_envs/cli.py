@@ -443,8 +443,9 @@ def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> b
             else:
                 count["hold"] += 1
                 count["seconds"] += round(report.seconds)
-                skipped = "".join(f"; skipped ({reason})" for reason in report.skipped)
-                rules = f"{len(report.passed)} rules hold{skipped}"
+                rules = f"{len(report.passed)} rules hold, so it passes"
+                if skipped := [reason.partition(":")[0] for reason in report.skipped]:
+                    rules += f". Not applicable: {', '.join(skipped)}"
                 console.print(printable(f"{env_id}: {rules} ({report.seconds:.1f} s)"))
             progress.advance(task)
     shown = ("hold", "failed", "not here", "seconds")

@@ -38,22 +38,22 @@ class PresetListingCommand(TyperCommand):
     """A command whose ``--help`` lists the presets."""
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
-        """Write the presets by layer and by algorithm, and then the examples."""
+        """Write the preset to begin with, the examples, and then the other presets."""
+        with formatter.section("Begin with"):
+            advice = "working settings for any method, game and model"
+            formatter.write_dl([("--preset recommended", advice)])
+        super().format_epilog(ctx, formatter)
         # Read here, because `training.presets` takes a second to import.
         text = (Path(__file__).parents[1] / "training/presets.toml").read_text("utf-8")
         table = tomllib.loads(text)
-        rows = [
-            ("recommended", "begin here: working settings for any method, game and model"),
-            ("auto", "chooses the settings; without --model and --algorithm, the planner"),
-        ]
+        rows = [("auto", "chooses the settings; without --model and --algorithm, the planner")]
         rows += [(layer, ", ".join(presets)) for layer, presets in table.pop("common").items()]
         rows.append(("for every method", ", ".join(table.pop("methods")["length"])))
         for algorithm, layers in table.items():
             if names := [name for key in layers if key != "foundation" for name in layers[key]]:
                 rows.append((f"for {algorithm}", ", ".join(names)))
-        with formatter.section("Presets (for language models, at most one of each line)"):
+        with formatter.section("Other presets (for language models, at most one of each line)"):
             formatter.write_dl(rows)
-        super().format_epilog(ctx, formatter)
 
 
 def say(text: object, *, err: bool = False) -> None:

@@ -2,8 +2,8 @@
 
 A thread writes the line, so it also comes while one long call samples or learns. The thread only
 reads counters: nothing that is trained depends on it. Estimates begin with the first turns. They
-leave out compilation and the verdict, and assume that the run takes all its steps. A run in
-stages is estimated stage by stage, since their steps differ in cost.
+leave out compilation and the verdict. A run in stages is estimated stage by stage, since their
+steps differ in cost. A run that ends once it has converged shows its pace, and no time left.
 """
 
 from __future__ import annotations
@@ -212,9 +212,10 @@ class Progress:
         """Return the end of a step's line; empty under a minute."""
         if (left := self.seconds_left()) < 60:
             return ""
+        if self._stops_early:
+            return f" | {format_seconds(max(statistics.fmean(self._step_seconds), 1))} a step"
         scope = f" of the {self.stage.name}" if self.stage.then else ""
-        bound = "at most " if self._stops_early else ""
-        return f" | {bound}{format_seconds(left)} left{scope}"
+        return f" | {format_seconds(left)} left{scope}"
 
     def _is_new_pace(self, play_seconds: float) -> bool:
         return play_seconds > _NEW_PACE * max(self._step_seconds, default=0.0)
@@ -233,6 +234,8 @@ class Progress:
 
     def _describe_run(self, phase: _Phase, expected: float) -> str:
         """Return the run's time left, given the ``expected`` seconds of its current phase."""
+        if self._stops_early:
+            return ""
         began, steps = self._step_began, self.stage.last_step - self._done
         spent = 0.0 if began is None else working_time() - began
         if phase.name == PLAYING:
@@ -249,8 +252,7 @@ class Progress:
             left, rest = self.seconds_left() - spent, ""
         if self.stage.then:
             rest += f", then {self.stage.then}"
-        bound = "at most" if self._stops_early else "about"
-        return f"{self.stage.name}: {bound} {format_seconds(left)} left{rest}" if left >= 1 else ""
+        return f"{self.stage.name}: about {format_seconds(left)} left{rest}" if left >= 1 else ""
 
     def _describe_rewards(self) -> str:
         if self._has_reward is None or not self._plan.has_rewards or self._step_began is None:

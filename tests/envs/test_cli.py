@@ -158,7 +158,7 @@ def test_check_reports_rules_and_what_it_could_not_check(nothing: dict[str, str]
     done = _run("check", "pz/Countdown-v0", "pz/NumberLine-v0", "-j", "2", **nothing)
     assert done.returncode == 0, done.stdout
     for env_id in ("pz/Countdown-v0", "pz/NumberLine-v0"):
-        assert re.search(rf"^{env_id}: \d+ rules hold", done.stdout, re.MULTILINE)
+        assert re.search(rf"^{env_id}: \d+ rules hold, so it passes", done.stdout, re.MULTILINE)
     assert "2 ids hold, 0 failed, 0 are not here" in done.stdout
     assert re.search(r"gymcards\D+1\D+0\D+0\D", done.stdout)
     done = _run("check", "pz/Detective-v0", **nothing)

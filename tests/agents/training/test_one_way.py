@@ -87,7 +87,7 @@ def test_python_takes_the_presets_that_match():
 
 def test_a_small_model_without_a_rate_gets_a_warning(caplog):
     settings_of({"env": LINE, "model": "mini-shop", "learning_rate": 1e-6})
-    assert not caplog.text
+    assert "learning_rate" not in caplog.text
     settings_of({"env": LINE, "model": "mini-shop"})
     assert "`learning_rate` is its default" in caplog.text
 
@@ -126,7 +126,8 @@ def test_a_bare_word_is_answered_with_its_option(word, option):
 def test_help_lists_the_presets():
     shown = CliRunner().invoke(app, ["train", "--help"]).stdout
     assert all(name in shown for name in ("auto", "gpu-16gb", "tiny-countdown", "frontier"))
-    assert shown.partition("of each line):")[2].split()[0] == "recommended"
+    assert shown.index("--preset recommended") < shown.index("Options:")
+    assert shown.index("Begin with:") < shown.index("Examples:") < shown.index("Other presets")
 
 
 def automatic(**values):

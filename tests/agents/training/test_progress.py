@@ -211,3 +211,14 @@ def test_a_terminal_shows_a_sample_episode_as_one_line_of_text(tmp_path, capsys,
     first, second, line, third = capsys.readouterr().err.splitlines()
     assert [text[:8] for text in (first, second, third)] == ["step 1/3", "step 2/3", "step 3/3"]
     assert r"step 2, an episode with reward 1: [red]up \x07 > down" in line
+
+
+def test_run_that_may_converge_shows_its_pace(now):
+    run = progress.Progress(steps=200, max_turns=5, stops_early=True)
+    run.begin(0, progress.StepPlan(episodes=4))
+    with run.phase(progress.PLAYING, 1, 4):
+        now[0] += 7
+    run.end_step(1)
+    assert run.describe_time_left() == " | 7 s a step"
+    with run.phase(progress.PLAYING, 2, 4):
+        assert "min left" not in run.describe()
