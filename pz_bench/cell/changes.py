@@ -26,7 +26,7 @@ from pz_agents.models._specs import find_folder
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
 from pz_agents.policy_records.play import FILE as PLAY_FILE
-from pz_agents.sdk._external import PROGRAM, command_prefix
+from pz_agents.sdk._external import PROGRAM, command_prefix, command_prefix
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_bench.cell.contents import find_own_file
 from pz_bench.cell.spec import Spec
@@ -350,6 +350,14 @@ def _may_have_lost_answers(cell: _Stored) -> bool:
     return False
 
 
+def _may_have_mixed_episodes(cell: _Stored) -> bool:
+    """Return whether a user's agent, not named as a class, played several long episodes."""
+    agent = str(cell.spec.train.get("agent", "")) if cell.spec.is_trained else cell.spec.algorithm
+    if command_prefix(agent) or not re.search(r":[a-z_][\w.]*$", agent):
+        return False
+    return sum(episode.turns > 1 for episode in cell.episodes) > 1
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -472,5 +480,8 @@ CHANGES = (
     Change("sentence-answers", "0.11.0", MARK,
            "a right answer in a sentence, or beside a mention of the format, was graded as wrong",
            stored=_may_have_lost_answers),
+    Change("function-memory", "0.11.0", MARK,
+           "a function's memory, if it has one, was shared by the episodes that ran at once",
+           stored=_may_have_mixed_episodes),
 )
 # fmt: on

@@ -286,3 +286,22 @@ def test_misread_prose_marks_a_cell(env, model, invalid, names, make_cell):
     episodes = [replace(episode, invalid=invalid, format_errors=0) for episode in cell.episodes]
     cell = replace(cell, episodes=episodes, release="0.10.0")
     assert [change.name for change in list_changes(cell, Effect.MARK)] == names
+
+
+@pytest.mark.parametrize(
+    ("agent", "turns", "is_marked"),
+    [
+        ("./mine.py:seeker", 5, True),
+        ("./mine.py:seeker", 1, False),
+        ("./mine.py:Batched", 5, False),
+        ("program:./mine.py:solve", 5, False),
+        ("random", 5, False),
+    ],
+)
+def test_shared_memory_marks_a_functions_cell(agent, turns, is_marked, make_cell):
+    cell = make_cell("random", "pz/NumberLine-v0", [1, 0])
+    spec = cell.spec.model_copy(update={"algorithm": agent})
+    episodes = [replace(episode, turns=turns) for episode in cell.episodes]
+    cell = replace(cell, spec=spec, episodes=episodes, release="0.10.0")
+    names = [change.name for change in list_changes(cell, Effect.MARK)]
+    assert names == ["function-memory"] * is_marked
