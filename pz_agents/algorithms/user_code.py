@@ -68,7 +68,9 @@ def load_user_algorithm(name: str) -> Algorithm:
         else f"{name} is a {type(value).__name__}, not an Algorithm."
     )
     advice = "Make one with GRPO._replace(credit=..., loss=...); see: pz-agents init algorithm"
-    if defined:
+    if callable(getattr(value, "act", None)):
+        problem, advice = f"{name} is an agent, not an Algorithm.", f"Train it: --agent {name}"
+    elif defined:
         advice = f"Its algorithms: {', '.join(defined)}"
     raise ConfigError(f"{problem} {advice}")
 

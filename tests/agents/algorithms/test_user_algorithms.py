@@ -170,6 +170,7 @@ def test_an_edit_counts_after_the_run_and_not_during_it(file):
         ("./mine.py:B", "B = MINE._replace(defaults=Options)", r"defaults=Options\(\)"),
         ("./mine.py:B", "B = MINE._replace(loss=lambda t: t)", r"loss\(tokens, options\)"),
         ("./mine.py:B", "B = MINE._replace(credit=None)", r"credit\(trajectories, options\)"),
+        ("./mine.py:B", "class B:\n    def act(self, turns): ...", "is an agent.* --agent "),
     ],
 )
 def test_what_is_no_algorithm_is_refused_with_the_cause(file, name, line, message):
