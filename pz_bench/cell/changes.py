@@ -26,7 +26,7 @@ from pz_agents.models._specs import find_folder
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
 from pz_agents.policy_records.play import FILE as PLAY_FILE
-from pz_agents.sdk._external import PROGRAM, command_prefix, command_prefix
+from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_bench.cell.contents import find_own_file
 from pz_bench.cell.spec import Spec
