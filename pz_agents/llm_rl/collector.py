@@ -188,7 +188,9 @@ class Player:
                 agent = self.agent.learner.restore(self.agent.state, training=True)
                 context = replace(context, agent=stack.enter_context(agent))
             if self._returns is not None:
-                return self._returns.play(context, tasks, _group_id(step, 0))
+                return self._returns.play(
+                    self.algorithm.program, context, tasks, _group_id(step, 0)
+                )
             return list(self.algorithm.program(context, tasks))
 
     def metrics_by_env(self, episodes: Sequence[Trajectory]) -> dict[str, float]:

@@ -15,6 +15,7 @@ from pz_agents.config import Settings
 from pz_agents.llm_rl.run_state import RunState
 from pz_agents.prompting.reflect_retry import RetryOptions
 from pz_agents.rollout import RolloutContext, Task
+from pz_agents.rollout.programs import Program
 from pz_agents.training.configure.returning import find_obstacle
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Trajectory
@@ -57,15 +58,15 @@ class Returns:
             self._scout = None
 
     def play(
-        self, context: RolloutContext, tasks: Sequence[Task], first_group: str
+        self, program: Program, context: RolloutContext, tasks: Sequence[Task], first_group: str
     ) -> list[Trajectory]:
         """Play tasks of the step whose first group has the id ``first_group``."""
         if not check_returns(self._settings):
-            return list(self._algorithm.program(context, tasks))
+            return list(program(context, tasks))
         self._scout = self._scout or Scout(context.make_env, tasks[0].env_id)
         with self._state.restore(_ARCHIVE) as archive:
             return play_returning(
-                self._algorithm.program,
+                program,
                 context,
                 tasks,
                 archive=archive,

@@ -7,6 +7,7 @@ import pytest
 from doors import SavedDoors, kinds, mind, options_of, play, report
 
 from pz_agents.algorithms import r3l
+from pz_agents.llm_rl.collector import episode_metrics
 from pz_agents.models import load_model
 from pz_agents.prompting import ZeroShot
 from pz_agents.training.metrics import describe_retries, step_line
@@ -54,6 +55,11 @@ def test_reports_on_wins_can_stay_untrained():
     winner = mind(reflection=report(outcome="success"), wrong_at=9)
     assert figures_of(play(winner, options=options))["meta_rows"] == 0
     assert figures_of(play(options=options))["meta_rows"] == 8
+
+
+def test_copy_of_a_retry_is_no_episode():
+    metrics = episode_metrics(list(play().values()), 0)
+    assert (metrics["episodes"], metrics["played_turns"]) == (8, 4 * 4 + 4 * 2)
 
 
 def test_step_line_shows_retries():

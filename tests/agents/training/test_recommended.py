@@ -328,3 +328,10 @@ def test_decayed_run_is_advised_a_longer_new_run(tmp_path):
 def test_named_specialist_adds_its_recorded_arguments():
     settings = build("grpo", COUNTDOWN, model="mini-countdown", env_kwargs={"numbers": 4})
     assert settings.env_kwargs == {"numbers": 4, "max_number": 20, "operators": "+-*"}
+
+
+@pytest.mark.parametrize(("size", "rate"), [("0.5B", 1e-3), ("1.5B", 1e-4)])
+def test_taught_adapter_below_1b_gets_the_measured_rate(size, rate):
+    model = f"Qwen/Qwen2.5-{size}-Instruct"
+    settings = build("priorzero", model=model, world_model="text", preset_gpus="cpu")
+    assert settings.language_learner.learning_rate == rate
