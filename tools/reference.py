@@ -36,6 +36,7 @@ from pz_agents.training.configure.presets import (
     list_preset_sources,
     split_names,
 )
+from pz_agents.training.configure.route import LATENT_SETTINGS, PLACEMENT_SETTINGS, TEXT_SETTINGS
 from pz_agents.training.settings import TrainSettings
 from pz_bench import cli as bench_cli
 from pz_bench.matrix import Matrix
@@ -196,7 +197,23 @@ def _world_model_page(listed: Listed) -> list[str]:
     for name in TRAINER_PLACES:
         kind = load_trainer(name).Settings
         parts += [f"## {name}", _table(_rows(kind, listed, defaults=kind(env=_GAME)))]
-    return parts
+    return [*parts, *_route_section()]
+
+
+def _route_section() -> list[str]:
+    groups = {
+        "`latent`": sorted(LATENT_SETTINGS),
+        "`latent`, unless you name a model or give its default": sorted(PLACEMENT_SETTINGS),
+        "`text`": sorted(TEXT_SETTINGS),
+    }
+    rows = (f"| {model} | `{'`, `'.join(names)}` |" for model, names in groups.items())
+    return [
+        "## Settings that select a world model",
+        "Under `recommended`, giving one of these settings selects PriorZero's world model. The "
+        "first row that applies decides. A key of `search`, such as `search.simulations`, belongs "
+        "to the first row, and a kind, such as `search=mcts`, to the last.",
+        "\n".join(["| World model | Settings |", "|---|---|", *rows]),
+    ]
 
 
 def _spell_settings(values: Mapping[str, Any]) -> str:

@@ -46,7 +46,7 @@ TEXT_SETTINGS = frozenset({
     "prior_temperature", "prior_weights", "simulations", "teaching", "tuning", "updates", "width",
 })
 # These place a language model, and the next ones use or train it. Both ask for one.
-_PLACEMENT = frozenset({
+PLACEMENT_SETTINGS = frozenset({
     "colocate_all", "engine_memory", "engines", "gradient_checkpointing", "learner_ranks",
     "offload", "resources", "runtime", "vllm_required", "weights", "worker_seconds",
 })
@@ -148,7 +148,7 @@ _RULES = (
     _Rule("latent", None, "a given setting selects it",
           lambda run: run.sets(LATENT_SETTINGS) or isinstance(run.given.get("search"), Mapping)),
     _Rule("latent", None, "the settings place a language model",
-          lambda run: not run.model and run.sets(_PLACEMENT)),
+          lambda run: not run.model and run.sets(PLACEMENT_SETTINGS)),
     _Rule("text", None, "a given setting selects it",
           lambda run: run.sets(TEXT_SETTINGS) or "search" in run.given),
     _Rule("latent", None, "the run that it starts from has it",
@@ -219,7 +219,9 @@ def choose_route(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool)
     if chooses_tasks and (tasks := narrow_tasks(given, find_model(given, trainer))):
         given = {**given, "env_kwargs": tasks}
     route = _apply_rules(given, trainer)
-    selecting = sorted(given.keys() & {*LATENT_SETTINGS, *TEXT_SETTINGS, *_PLACEMENT, "search"})
+    selecting = sorted(
+        given.keys() & {*LATENT_SETTINGS, *TEXT_SETTINGS, *PLACEMENT_SETTINGS, "search"}
+    )
     if not selecting:
         return route
     plain = {name: value for name, value in given.items() if name not in selecting}
@@ -257,7 +259,7 @@ def _apply_rules(given: Mapping[str, Any], trainer: str) -> Route:
 def _drop_defaults(given: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``given`` without the defaults of where a run executes, which select nothing."""
     fields = FleetSettings.model_fields | RankSettings.model_fields
-    defaults = {"overlap": False} | {name: fields[name].default for name in _PLACEMENT}
+    defaults = {"overlap": False} | {name: fields[name].default for name in PLACEMENT_SETTINGS}
     return {name: value for name, value in given.items() if (name, value) not in defaults.items()}
 
 
@@ -315,7 +317,7 @@ def _can_teach(run: _Run) -> bool:
 def _asks_for_model(run: _Run) -> bool:
     """Return whether no model is named, and a setting only means something with one."""
     return run.model == "" and (
-        run.sets(_MODEL_SETTINGS | _PLACEMENT)
+        run.sets(_MODEL_SETTINGS | PLACEMENT_SETTINGS)
         or run.given.get("wm_llm_ratio", 1) != 1  # 1 only freezes it
         or run.given.get("reader") == "hidden"
         or run.given["algorithm"] == TEXT_PRIORZERO
