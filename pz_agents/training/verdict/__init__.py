@@ -11,13 +11,19 @@ import math
 import shlex
 import statistics
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents._legacy.verdicts import FIRST_EXACT_FORMAT
 from pz_agents.training._run_files import read_versioned_json
-from pz_agents.training.verdict.measures import Columns, choose_measures, find_unscored
+from pz_agents.training.verdict.measures import (
+    Columns,
+    avoids_costs,
+    choose_measures,
+    find_unscored,
+    would_wins_pay,
+)
 from pz_agents.training.verdict.samples import (
     FEWEST_SAMPLES,
     SHARES,
@@ -45,7 +51,7 @@ _MAX_EPISODES_PER_TASK = 2
 _SIGN_WORDS = {1: "clearly better than", 0: "not clearly different from", -1: "clearly worse than"}
 
 
-@added_from("never_wins")
+@added_from("never_wins", "only_avoids_costs")
 @dataclass(frozen=True, slots=True)
 class Comparison:
     """The three players in one environment.
@@ -70,6 +76,9 @@ class Comparison:
         episodes_needed: about how many episodes would confirm a lead that is not clear yet; 0 if
             there is no such lead, or if more episodes would not help.
         never_wins: whether ``after`` won no episode of a game that has wins and pays the reward.
+        only_avoids_costs: whether it has ``learned`` only to pay less. It loses most episodes, and
+            wins no more than random play (or else than its start), though winning would pay.
+        expert: the game's own expert. It plays only where ``after`` may have given up.
     """
 
     env: str
@@ -86,6 +95,8 @@ class Comparison:
     shares: Mapping[str, float] = field(default_factory=dict)
     episodes_needed: int = 0
     never_wins: bool = False
+    only_avoids_costs: bool = False
+    expert: Mapping[str, Estimate] | None = None
 
     @property
     def learned(self) -> bool:
@@ -108,6 +119,12 @@ class Comparison:
         random = f"{_SIGN_WORDS[self.over_random]} random play" if self.random else ""
         if not self.before:
             return "the start was not measured." + (f" {name} is {random}." if random else "")
+        if self.only_avoids_costs:
+            other = "random play's" if self.random else "the start's"
+            return (
+                "it only learned to avoid costs, not to win. Reward is clearly better than before, "
+                f"but success is not clearly above {other}."
+            )
         if self.learned:
             rest = " and than random play" if random else ""
             if self.success_change == -1:
@@ -146,6 +163,7 @@ class Comparison:
     def table(self, labels: tuple[str, str] = ("before", "after")) -> Iterator[str]:
         """Yield a line for each player that was measured; ``labels`` name the first two."""
         players = {labels[0]: self.before, labels[1]: self.after, "random": self.random}
+        players["expert"] = self.expert or {}
         has_partial_credit = any(
             not math.isclose(player["score"].mean, player["success"].mean)
             for player in players.values()
@@ -213,7 +231,7 @@ class Verdict:
         for comparison in self.comparisons:
             where = f" in {comparison.env}" if len(self.comparisons) > 1 else ""
             no_wins = ""
-            if comparison.never_wins:
+            if comparison.never_wins and not comparison.only_avoids_costs:
                 no_wins = "no episode was won" + (", though " if comparison.learned else "; ")
             lines += [
                 f"Verdict{where}: {no_wins}{comparison.headline()}",
@@ -261,7 +279,7 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
     if not stored.get("after"):
         return None
 
-    def compare_with(player: str, env: str, random: Columns) -> Comparison:
+    def compare_with(player: str, env: str, random: Columns, expert: Columns) -> Comparison:
         return compare(
             env,
             _find_columns(stored.get(player, {}), env),
@@ -270,18 +288,27 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
             stored.get("tasks", {}).get(env, ()),
             stored.get("trained_tasks", {}).get(env, 0),
             exact=(stored.get(FORMAT_KEY) or FORMAT_VERSION) >= FIRST_EXACT_FORMAT,
+            expert=expert,
         )
 
     envs = list(stored["after"])
     comparisons = tuple(
-        compare_with("before", env, _find_columns(stored["random"], env)) for env in envs
+        compare_with(
+            "before",
+            env,
+            _find_columns(stored["random"], env),
+            _find_columns(stored.get("expert", {}), env),
+        )
+        for env in envs
     )
     model_alone = {
-        when: tuple(compare_with(key, env, {}) for env in envs if match_env(stored[key], env))
+        when: tuple(compare_with(key, env, {}, {}) for env in envs if match_env(stored[key], env))
         for when in ("before", "after")
         if (key := f"model_{when}") in stored
     }
-    warm_start = tuple(compare_with("warm_start", env, {}) for env in stored.get("warm_start", ()))
+    warm_start = tuple(
+        compare_with("warm_start", env, {}, {}) for env in stored.get("warm_start", ())
+    )
     notes = list(stored.get("notes", ()))
     if command := stored.get("command"):
         notes.append(f"Try: {shlex.join(word.replace(RUN, str(run)) for word in command)}")
@@ -308,6 +335,7 @@ def compare(
     trained_tasks: int | None = 0,
     *,
     exact: bool = True,
+    expert: Columns | None = None,
 ) -> Comparison:
     """Compare the players by the first measure that has clearly changed.
 
@@ -317,12 +345,12 @@ def compare(
     """
     count, lost = len(set(tasks) - {""}), find_unscored((before, after, random))
     tasks = [task for number, task in enumerate(tasks) if number not in lost]
-    before, after, random = (
+    before, after, random, expert = (
         {
             name: [v for n, v in enumerate(values) if n not in lost]
             for name, values in player.items()
         }
-        for player in (before, after, random)
+        for player in (before, after, random, expert or {})
     )
     shares = {
         f"{player}_{name}": statistics.fmean(columns[name])
@@ -331,9 +359,14 @@ def compare(
         if len(columns.get(name, ()))
     }
     never_wins = shares.get("after_success") == 0 and "reward" not in after
-    before, after, random = choose_measures((before, after, random))
     is_whole_game = count == trained_tasks < _FEW_TASKS if trained_tasks is not None else count == 1
     clusters = () if is_whole_game else tasks
+    gives_up = (
+        avoids_costs(after)
+        and would_wins_pay(after, (before, random), expert)
+        and paired_sign(after["success"], (random or before).get("success", ()), clusters) <= 0
+    )
+    before, after, random, expert = choose_measures((before, after, random, expert))
 
     others = {"before": before, "random": random}
     direction = -1 if "loss" in after else 1
@@ -343,9 +376,9 @@ def compare(
         baseline = others[other].get(measure, ())
         return direction * paired_sign(after[measure], baseline, clusters, exact=exact)
 
-    start, end, chance = (
+    start, end, chance, solver = (
         {name: estimate(name, values, clusters) for name, values in player.items()}
-        for player in (before, after, random)
+        for player in (before, after, random, expert)
     )
     measure = next(iter(after))
     if measure == "success":
@@ -362,7 +395,7 @@ def compare(
     needed = 0
     if exact and effect >= _MIN_EFFECT and len(clusters) <= _MAX_EPISODES_PER_TASK * count:
         needed = count_needed_episodes(effect, len(unproven_effects))
-    return Comparison(
+    comparison = Comparison(
         *(env, start, end, chance, measure, lead("before", measure), lead("random", measure)),
         tasks=count,
         trained_tasks=trained_tasks,
@@ -371,7 +404,10 @@ def compare(
         shares=shares,
         episodes_needed=needed,
         never_wins=never_wins,
+        expert=solver or None,
     )
+    is_by_reward = comparison.learned and measure == "reward"
+    return replace(comparison, only_avoids_costs=gives_up and is_by_reward)
 
 
 def solves(player: Mapping[str, Estimate]) -> bool:

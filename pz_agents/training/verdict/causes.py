@@ -52,6 +52,14 @@ def find_cause(
         played: the trained player's episodes of the verdict.
         ending: why the run has stopped; None: it has taken its `steps`.
     """
+    if any(comparison.only_avoids_costs for comparison in verdict.comparisons):
+        text = (
+            "Costs have taught it to give up before it found out how to win. Lower the game's "
+            "costs, or reward progress. A run with another seed may also find the wins in time."
+        )
+        return Cause(
+            text, advice.recommended_command() or _train_again(f"seed={settings.seed + 1}")
+        )
     failed = [c for c in verdict.comparisons if c.before and not (c.learned or c.was_solved)]
     if not failed and all(solves(c.after) for c in verdict.comparisons):
         return None

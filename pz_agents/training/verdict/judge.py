@@ -2,7 +2,8 @@
 
 All play after the last step if the trainer keeps its start, or if ``start.py`` can build it again.
 Any other start plays before the first step. Its figures are stored, so a resumed or extended run
-keeps them. Nothing that is trained, and no line of ``metrics.jsonl``, depends on these episodes.
+keeps them. The game's expert plays too where the result may have given up winning. Nothing that is
+trained, and no line of ``metrics.jsonl``, depends on these episodes.
 If they cannot be played, the run goes on and ``verdict.json`` says why.
 """
 
@@ -22,7 +23,7 @@ from pz_agents.rollout.activity import Activity
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.rollout.failures import is_scored
 from pz_agents.runtime import LostError
-from pz_agents.sdk.loading import RandomAgent
+from pz_agents.sdk.loading import ExpertAgent, RandomAgent
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.ending import read_ending
 from pz_agents.training.inputs import starting_models
@@ -33,7 +34,7 @@ from pz_agents.training.trainer import HeldOutGame, Trainer
 from pz_agents.training.verdict import VERDICT, Verdict, build_verdict
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.causes import find_cause, list_cut
-from pz_agents.training.verdict.measures import is_clipped, tabulate
+from pz_agents.training.verdict.measures import avoids_costs, is_clipped, tabulate
 from pz_agents.training.verdict.start import SMALL_BUNDLED, can_rebuild, rebuild
 from pz_agents.training.verdict.trend import episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
@@ -115,6 +116,7 @@ class Judge:
         ) and not getattr(settings, "own_algorithm", "")
         if not done:  # what an earlier start measured may have had other settings
             (folder / VERDICT).unlink(missing_ok=True)
+        self._has_closed_trainer = False
         self._stored = _read_stored(folder)
         self._count = count_episodes(settings)
         if settings.verdict_episodes is None:
@@ -151,6 +153,7 @@ class Judge:
         if not self._count or is_done or is_hopeless:
             return
         stored.pop("error", None)
+        stored.pop("expert", None)
         stored |= {"after": {}, "step": None}  # so that an interrupted verdict is still due
         with self._keep_error():
             if "random" not in stored or stored["episodes"] != self._count:
@@ -176,6 +179,10 @@ class Judge:
         }
         verdict = build_verdict(self._stored | values, self._folder)
         assert verdict is not None
+        if expert := self._play_expert(verdict, after.figures):
+            values["expert"] = expert
+            verdict = build_verdict(self._stored | values, self._folder)
+            assert verdict is not None
         lines = read_metrics(self._folder / "metrics.jsonl")
         self._advice.rebuilds_start = "rebuilds_start" in self._stored
         ending = read_ending(self._folder, self._settings)
@@ -246,6 +253,7 @@ class Judge:
         kind = type(self._trainer)
         if "rebuilds_start" in self._stored:
             self._trainer.close()  # a game may have room for only one trainer's environments
+            self._has_closed_trainer = True
             with rebuild(self._settings, kind) as untrained:
                 self._play_start(untrained)
         elif kind.play_start is not Trainer.play_start:
@@ -306,10 +314,31 @@ class Judge:
                     played += first + self._play_game(agent, game, range(1, self._count))
         self._write(random=self._tabulate(played))
 
-    def _play_game(self, agent: RandomAgent, game: HeldOutGame, numbers: range) -> list[Trajectory]:
+    def _play_expert(self, verdict: Verdict, after: _Figures) -> _Figures:
+        """Return the expert's figures in the games where the result has gained only reward."""
+        if self._has_own_rewards:  # a reward function may read what only a model's episode has
+            return {}
+        gained = {c.env for c in verdict.comparisons if c.learned and c.measure == "reward"}
+        played: list[Trajectory] = []
+        for game in self._trainer.held_out_games(self._settings):
+            if game.env not in gained or not avoids_costs(after[game.env]):
+                continue
+            agent = _ExpertPlayer()
+            with self._progress.phase("letting the expert play", 0, self._count):
+                episodes = self._play_game(agent, game, range(1))
+                if agent.is_defined:
+                    episodes += self._play_game(agent, game, range(1, self._count))
+            if agent.is_defined and all(episode.status != "failed" for episode in episodes):
+                played += episodes
+        return self._tabulate(played)
+
+    def _play_game(
+        self, agent: RandomAgent | ExpertAgent, game: HeldOutGame, numbers: range
+    ) -> list[Trajectory]:
         limits = Limits(turns=game.turns, invalid_streak=game.turns, repeats=game.turns)
         options: dict[str, Any] = {"limits": limits, "seed": 0, "concurrency": game.concurrency}
-        options["kept"] = self._trainer.held_out_slots(game.env)
+        if not self._has_closed_trainer:
+            options["kept"] = self._trainer.held_out_slots(game.env)
         return list(play_held_out(agent, game.env, numbers, env_kwargs=game.env_kwargs, **options))
 
     def _tabulate(self, played: Sequence[Trajectory]) -> _Figures:
@@ -380,6 +409,18 @@ class _RandomPlayer(RandomAgent):
                 env is not None and env.random_action(generator(0)) is not None
             )
         return super().act(turns)
+
+
+class _ExpertPlayer(ExpertAgent):
+    """Plays the expert's commands, and notes whether there are any. Without them it is silent."""
+
+    is_defined = False
+
+    def act(self, turns: Sequence[Turn]) -> list[Action]:
+        envs = (turn.episode.env for turn in turns)
+        commands = [None if env is None else env.expert_action() for env in envs]
+        self.is_defined = self.is_defined or any(commands)
+        return [Action(command or "") for command in commands]
 
 
 def _check_some_whole(played: Sequence[Trajectory]) -> None:

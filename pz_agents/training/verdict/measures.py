@@ -7,6 +7,7 @@ the maximum, and where a game pays rewards that are no part of its score, such a
 from __future__ import annotations
 
 import itertools
+import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
@@ -94,6 +95,32 @@ def choose_measures(players: Sequence[Columns]) -> list[Columns]:
         }
         for player in players
     ]
+
+
+def avoids_costs(player: Columns) -> bool:
+    """Return whether a player loses most episodes, and earns nothing in those."""
+    defeats = [reward for reward, won in _outcomes(player) if not won]
+    return len(defeats) > len(player.get("success", ())) / 2 and statistics.fmean(defeats) <= 0
+
+
+def would_wins_pay(player: Columns, others: Sequence[Columns], expert: Columns) -> bool:
+    """Return whether some win of any player has earned more than ``player`` does on average.
+
+    If an ``expert`` earns no more than that, the wins are not worth their costs.
+    """
+    earned = statistics.fmean(reward for reward, _ in _outcomes(player))
+    by_expert = [reward for reward, _ in _outcomes(expert)]
+    if by_expert and statistics.fmean(by_expert) <= earned:
+        return False
+    outcomes = (outcome for one in (player, *others, expert) for outcome in _outcomes(one))
+    return any(won and reward > earned for reward, won in outcomes)
+
+
+def _outcomes(player: Columns) -> list[tuple[float, float]]:
+    """Return the reward and the success of each whole episode; none in a game without wins."""
+    rewards = player.get("return") or player.get("reward", ())
+    pairs = zip(rewards, player.get("success", ()), strict=False)
+    return [(reward, won) for reward, won in pairs if reward is not None]
 
 
 def _scores(player: Columns) -> list[tuple[float, float]]:

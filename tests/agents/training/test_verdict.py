@@ -351,13 +351,87 @@ def figures(rewards, *, scores=None, won=None, most=1.0):
         ),
         (*[figures([-9, -8] * 8, scores=[1] * 16, won=[1] * 16)] * 2, "no clear gain. Reward"),
         # It stops a bet that is sometimes won, and loses on average.
-        (figures([1, -3, -3] * 10, won=[1, 0, 0] * 10), figures([0] * 30), "it learned. Reward"),
+        (figures([1, -3, -3] * 10, won=[1, 0, 0] * 10), figures([0] * 30), "it only learned to"),
         # To fail is not to pay nothing.
         (figures([-3] * 16), figures([None] * 15 + [-3]), "no clear gain"),
     ],
 )
 def test_rewards_decide_where_the_score_cannot_show_a_gain(before, after, words):
     assert compare("game", before, after, before).headline().startswith(words)
+
+
+def costly(wins, cost):
+    """Return 40 episodes that each cost so much. A win earns 1."""
+    won = [1] * wins + [0] * (40 - wins)
+    return figures([win - cost for win in won], scores=won, won=won)
+
+
+@pytest.mark.parametrize(
+    ("start", "after", "expert", "gives_up"),
+    [
+        (costly(2, 0.5), costly(2, 0), None, True),
+        (costly(0, 0.5), costly(0, 0), costly(40, 0.3), True),
+        (costly(0, 0.5), costly(0, 0), None, False),  # the game may have no wins
+        (costly(2, 0.5), costly(2, 0), costly(40, 1.5), False),  # wins cost more than they pay
+        (costly(2, 0.5), costly(15, 0), None, False),
+        (costly(30, 0.5), costly(30, 0), None, False),
+        (costly(2, -0.1), costly(2, -0.5), None, False),  # its defeats earn something
+    ],
+)
+def test_giving_up_is_told_from_learning(start, after, expert, gives_up):
+    for random_play in (start, {}):
+        comparison = compare("game", start, after, random_play, expert=expert)
+        assert comparison.learned
+        assert comparison.only_avoids_costs == gives_up
+        assert comparison.headline().startswith("it learned") != gives_up
+
+
+class Mine(TextEnv):
+    """Three digs reach the gold. One task in ten is won without them."""
+
+    def _start(self, seed, options):
+        self._task_id, self.depth, self.is_lucky = str(seed), 0, seed % 10 == 0
+        self._max_score = 1.0
+        return Outcome("A shaft.", 0.0, admissible_commands=("dig", "rest", "leave"))
+
+    def _advance(self, command):
+        if command == "leave":
+            won = self.is_lucky or self.depth >= 3
+            return Outcome("Home.", float(won), float(won), terminated=True, success=won)
+        self.depth = self.depth + 1 if command == "dig" else 0
+        return Outcome("Dark.", 0.0, -0.2, admissible_commands=("dig", "rest", "leave"))
+
+
+class MineWithExpert(Mine):
+    def expert_action(self):
+        return "dig" if self.depth < 3 else "leave"
+
+
+class Quitter:
+    """Rests until it has learned, and then leaves at once."""
+
+    command = "rest"
+
+    def act(self, turns):
+        return [self.command if turn.index < 3 else "leave" for turn in turns]
+
+    def learn(self, trajectories):
+        self.command = "leave"
+
+    def save(self, folder):
+        (folder / "command").write_text(self.command)
+
+    def load(self, folder):
+        self.command = (folder / "command").read_text()
+
+
+@pytest.mark.parametrize("game", ["Mine", "MineWithExpert"])
+def test_quitter_gets_the_expert_and_a_command(game, tmp_path, no_plots):
+    given = {"algorithm": "learn", "agent": f"{__name__}:Quitter", "env": f"{__name__}:{game}"}
+    verdict = train(settings_of(given | {"steps": 1, "verdict_episodes": 60}), tmp_path).verdict
+    assert str(verdict).startswith("Verdict: it only learned to avoid costs, not to win.")
+    assert ("expert success 100.0 %" in str(verdict)) == (game == "MineWithExpert")
+    assert verdict.notes[-1].startswith("Try: pz-agents train")
 
 
 def simulate(stream, tasks, *, gain=0.0):
