@@ -164,7 +164,7 @@ class PlannerLearner:
             for play in plays:
                 play.episode = without_credit(play.episode)
             _logger.warning(
-                "step %d: the game pays for an early defeat, so the planner ignores that credit "
+                "step %d: the game pays for an early defeat, so the agent ignores that credit "
                 "and plays to win. To keep it: tuning.drop_partial_credit=false",
                 step,
             )
@@ -205,7 +205,7 @@ class PlannerLearner:
         if not self._has_warned and any(play.history.was_cut for play in plays):
             self._has_warned = True
             _logger.warning(
-                "the game's text is too long, and is shortened. Of an instruction the planner "
+                "the game's text is too long, and is shortened. Of an instruction the agent "
                 "reads %d tokens, at its start and end. Of an observation it reads %d: sentences "
                 "that share rare words with the commands or the instruction, then the last ones",
                 MAX_INSTRUCTION_TOKENS,
@@ -224,7 +224,7 @@ def _record_origins(plays: list[Play], collected: list[Played]) -> None:
 def _explain_no_search(step: int, profile: Profile, *, has_graph: bool) -> None:
     memory = "uses memory and " if profile.remembers else ""
     search = "searches only its kept graph" if has_graph else "does not search"
-    _logger.warning("step %d: %s, so the planner %s%s", step, profile.no_search, memory, search)
+    _logger.warning("step %d: %s, so the agent %s%s", step, profile.no_search, memory, search)
 
 
 def _start_from(policy: Policy, settings: PlannerSettings) -> None:

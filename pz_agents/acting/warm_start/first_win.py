@@ -1,20 +1,29 @@
 """Compares a player's training episodes with random play, until the player wins more often.
 
-A hand rule may shun the command that ends a game, and costs teach a player to attempt nothing.
-Random play has neither fault. So it gets a share of the episodes while the player is not ahead.
+A hand rule may avoid the command that ends a game, and with step costs a policy may learn to do
+nothing. Random play has neither fault. So it gets a share of the episodes while the player is not
+ahead.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from statistics import fmean
+from typing import Any
 
 from pz_agents.acting.actor import RANDOM_PLAY
 from pz_agents.acting.collector import Played
 
 _WINDOW = 120
 """The player is judged by so many of its latest episodes."""
+
+_LEAD_Z = 2.0
+"""A clear lead, in standard errors of the player's win rate if it played at random."""
+
+_MAX_CHANCE = 0.9
+"""Random play's rate counts as at most this, so that a flawless player can always lead."""
 
 _SHARE, _SHARE_WITH_GAINS = 0.75, 0.5
 _PATIENCE, _PATIENCE_WITH_GAINS = 600, 300
@@ -26,12 +35,18 @@ class FirstWin:
     """The evidence in one game and phase. Its fields are plain values.
 
     wins, gains: whether each of the player's latest episodes was won, and had a positive return.
+    needs_clear_lead: the setting `clear_lead`.
     """
 
     wins: list[bool] = field(default_factory=list)
     gains: list[bool] = field(default_factory=list)
     random_episodes: int = 0
     random_wins: int = 0
+    needs_clear_lead: bool = False
+
+    def state(self) -> dict[str, Any]:
+        """Return the evidence without the setting, as a checkpoint stores it."""
+        return {name: value for name, value in asdict(self).items() if name != "needs_clear_lead"}
 
     def observe(self, episodes: Sequence[Played]) -> None:
         """Add a step's whole episodes."""
@@ -47,7 +62,14 @@ class FirstWin:
     @property
     def is_ahead(self) -> bool:
         """Whether the player wins more often than random play. It is, until it has played."""
-        return not self.wins or fmean(self.wins) > self.random_wins / max(self.random_episodes, 1)
+        if not self.wins:
+            return True
+        if not self.needs_clear_lead:
+            return fmean(self.wins) > self.random_wins / max(self.random_episodes, 1)
+        # Laplace's rule of succession: random play that was never measured counts as 1 / 2.
+        chance = min((self.random_wins + 1) / (self.random_episodes + 2), _MAX_CHANCE)
+        error = math.sqrt(chance * (1 - chance) / len(self.wins))
+        return fmean(self.wins) > chance + _LEAD_Z * error
 
     def choose_share(self, *, is_rising: bool) -> float:
         """Return the share of random episodes; ``is_rising``: the player's returns still grow."""

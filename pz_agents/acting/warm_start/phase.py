@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import fmean
+from typing import Any
 
 from pz_agents.acting.actor import BaseActor, Choice
 from pz_agents.acting.collector import Collector, Played
@@ -119,7 +120,10 @@ class WarmStart:
 
     def _begin_phase(self) -> None:
         self._trend, self._validation_trend = Trend(), Trend()
-        self._first_wins = [FirstWin() for _ in self._settings.games]
+        self._first_wins = [self._build_first_win() for _ in self._settings.games]
+
+    def _build_first_win(self, **stored: Any) -> FirstWin:
+        return FirstWin(**stored, needs_clear_lead=self._options.clear_lead)
 
     @property
     def is_learning(self) -> bool:
@@ -158,7 +162,7 @@ class WarmStart:
         if not self.policy.plays_alone:
             return []
         if tasks := len(self._validation.search):
-            other = "search" if self._progress.searches else "networks"
+            other = "search" if self._progress.searches else "critic"
             return [
                 f"The warm start plays alone: the {other} had no lead in {tasks} training tasks."
             ]
@@ -247,7 +251,7 @@ class WarmStart:
         self.policy.is_prior = not all(game.has_found_nothing for game in self._first_wins)
         role = ", and is now the prior"
         if not self.policy.is_prior:
-            role = ". It wins no more than random play, so the run goes on without a prior"
+            role = ". It has no lead over random play, so the run goes on without a prior"
         announce(f"step {step}: the warm start {reason}{role}")
         self._progress = _Progress(is_learning=False, was_cut=was_cut)
         self._begin_phase()
@@ -324,7 +328,7 @@ class WarmStart:
             if self._options.random_play and best.wins_pay:
                 self._first_wins[number].observe(whole)
             else:
-                self._first_wins[number] = FirstWin()
+                self._first_wins[number] = self._build_first_win()
         episodes, rewards = [], []
         for episode, bonus in zip(self._scales.normalize_episodes(collected), bonuses, strict=True):
             if not is_random(episode):
@@ -340,7 +344,7 @@ class WarmStart:
         state = {
             "progress": asdict(self._progress) | asdict(self._trend),
             "validation_trend": asdict(self._validation_trend),
-            "first_wins": list(map(asdict, self._first_wins)),
+            "first_wins": [game.state() for game in self._first_wins],
             "best_returns": list(map(asdict, self._best_returns)),
             "scales": self._scales.largest,
             "validation": asdict(self._validation),
@@ -356,7 +360,7 @@ class WarmStart:
         self._progress = _Progress(**progress)
         if "first_wins" in state:  # since format 10
             self._validation_trend = Trend(**state["validation_trend"])
-            self._first_wins = [FirstWin(**game) for game in state["first_wins"]]
+            self._first_wins = [self._build_first_win(**game) for game in state["first_wins"]]
             self._best_returns = [BestReturns(**game) for game in state["best_returns"]]
         self._scales = RewardScales(state["scales"])
         self._validation = Validation.of(state["validation"])

@@ -47,6 +47,14 @@ class Punished(Sign):
 class Hopeless(Letter):
     solution = ["fly"]
 
+class Lottery(TextEnv):
+    def _start(self, seed, options):
+        self._task_id, self.prize = str(seed), str(seed % 11)
+        return Outcome("Doors.", 0.0, admissible_commands=tuple(map(str, range(11))))
+    def _advance(self, command):
+        won = command == self.prize
+        return Outcome("End.", float(won), float(won), terminated=True, success=won)
+
 class Lock(TextEnv):
     def _start(self, seed, options):
         self.pin, self._task_id = seed % 3, str(seed % 3)
@@ -97,6 +105,35 @@ def test_random_play_lasts_until_player_is_ahead():
     assert record.choose_share(is_rising=True) > 0.5
     record.observe(episodes(2, won=True))
     assert record.choose_share(is_rising=False) == 0
+
+
+@pytest.mark.parametrize(
+    ("wins", "random_wins", "random_episodes", "is_ahead"),
+    [
+        (1, 0, 0, False),
+        (40, 0, 0, False),
+        (90, 0, 0, True),
+        (14, 10, 120, False),
+        (18, 10, 120, True),
+        (120, 300, 300, True),
+    ],
+)
+def test_lead_must_be_clear(wins, random_wins, random_episodes, is_ahead):
+    played = [True] * wins + [False] * (120 - wins)
+    record = FirstWin(played, played, random_episodes, random_wins, needs_clear_lead=True)
+    assert record.is_ahead == is_ahead
+
+
+def test_lucky_warm_start_is_no_prior(recommended, tmp_path):
+    lines, policy, _ = take_warm_phase(recommended("Lottery"), tmp_path)
+    assert any(line.get("collector_iter/random_mean") for line in lines)
+    assert not policy.is_prior
+
+
+def test_config_of_format_10_keeps_any_lead(recommended):
+    values = recommended("Sign").resolved() | {"format_version": 10}
+    assert values["warm_start"].pop("clear_lead")
+    assert not settings_of(values).warm_start.clear_lead
 
 
 def test_partial_credit_delays_and_limits_random_play():
