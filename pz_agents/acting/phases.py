@@ -20,8 +20,8 @@ from pz_agents.types import Trajectory
 class Phase:
     """Steps that play and learn in the same way."""
 
-    is_search: bool = False
-    """Whether the games' own actors play, and the trainer updates its models before ``learn``."""
+    trainer_updates: bool = False
+    """Whether the trainer updates its world model and prior. Otherwise only ``learn`` learns."""
 
     @property
     def has_begun(self) -> bool:
@@ -65,7 +65,7 @@ class Phase:
 class Search(Phase):
     """The only phase of a run without a warm start. It ends once ``has_converged``."""
 
-    is_search = True
+    trainer_updates = True
 
     def __init__(self, has_converged: Callable[[], bool] = lambda: False) -> None:
         self._has_converged = has_converged
@@ -115,7 +115,7 @@ class SearchAfterWarmUp(Phase):
         is_memorized: returns whether the search may win training tasks that its networks cannot.
     """
 
-    is_search = True
+    trainer_updates = True
 
     def __init__(
         self,

@@ -274,7 +274,7 @@ class PlannerActor(PriorActor):
                 search_breadth_first(policy, roots, settings.expansions)
 
     def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:
-        """Return [A] the scores of the commands at the root; the highest is played."""
+        """Return [A] the scores of the commands at the root. Training samples by them."""
         node, how = play.node, play.exploration
         profile, tuning = self._policy.profile, self._policy.tuning
         values = [max(node.backed_up(name, profile.discount), how.value_floor) for name in commands]

@@ -162,7 +162,7 @@ class UpdatedPriorTrainer(PriorTrainer):
 
     def publish(self) -> dict[str, float]:
         """Give the engines the learner's weights; with a probe, check that they score with them."""
-        self._publisher.publish(0)
+        self._publisher.publish(step=0)  # engines know weights by their number of updates
         probe, self._probe = self._probe, None
         return {"train/llm_engine_gap": probe.check(self.model)} if probe else {}
 

@@ -79,7 +79,7 @@ class LatentTrainer(CollectingTrainer):
         """Store the episodes, take the updates that are due, and return the metrics."""
         phase, latent = self.phase, self.latent
         _, metrics = self._count_collection(step)
-        if phase.is_search:
+        if phase.trainer_updates:
             metrics |= latent.store(self._played_by_game)
             due = self.schedule.due(step)
             metrics |= latent.update(step, due.world)

@@ -340,7 +340,7 @@ class LearnedPriorActor(GuidedPlannerActor):
         return opinions
 
     def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:
-        """Return [A] the scores of the commands at the root; the highest is played."""
+        """Return [A] the scores of the commands at the root. Training samples by them."""
         if self._is_alone and opinion.scores is not None:
             return opinion.scores
         has_plan = play.node.is_searched and self._policy.profile.is_deterministic

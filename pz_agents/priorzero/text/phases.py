@@ -73,7 +73,7 @@ class WithoutModel(_StudentPhase):
 
     def __init__(self, phase: Phase, student: Student) -> None:
         super().__init__(student)
-        self._phase, self.is_search = phase, phase.is_search
+        self._phase, self.trainer_updates = phase, phase.trainer_updates
 
     @property
     def has_begun(self) -> bool:

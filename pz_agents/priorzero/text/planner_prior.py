@@ -19,6 +19,7 @@ from pz_agents.planner.profile import find_common_sentences
 from pz_agents.planner.reader.tokens import join_tokens
 from pz_agents.planner.replay import Episode
 from pz_agents.priorzero.prior import LanguagePrior, make_prior
+from pz_agents.priorzero.text.fine_tuning import FineTuner
 from pz_agents.priorzero.text.learned_prior import LearnedPrior
 from pz_agents.priorzero.text.on_planner import (
     WEIGHTS_FILE,
@@ -28,7 +29,6 @@ from pz_agents.priorzero.text.on_planner import (
     resolve_language,
 )
 from pz_agents.priorzero.text.prior_weights import PriorWeights
-from pz_agents.priorzero.text.teaching import FineTuner
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.worldmodel.texts import Texts
 

@@ -8,9 +8,9 @@ The trainer holds a planner (world model, critic and replay buffer), a prior, an
     both                     the warm start    warm start, search, teaching, guided search
 
 A step is ``collect`` and then ``learn``. In the phase "search", the planner's actor
-(``planner/actor.py``) chooses each command by a search, and the prior's weighted log-probs are
-added to the scores at the root (``on_planner.py``). ``_learn_from`` then has the updates. Every
-other phase plays and learns by itself, and ``_list_phases`` says what it does.
+(``planner/actor.py``) asks the prior, searches, and chooses a command by both (``on_planner.py``).
+``_learn_from`` then has the updates. Every other phase plays and learns by itself, and
+``_list_phases`` says what it does.
 """
 
 from __future__ import annotations
@@ -142,10 +142,10 @@ class TextTrainer(ActingTrainer):
         self._collected_tokens = get_sampled_tokens(self.prior.scorer) - tokens_before
 
     def learn(self, step: int) -> dict[str, float]:
-        """Count the episodes, update the search if it played them, and let the phase learn."""
+        """Count the episodes, take the search's updates in its phase, and let the phase learn."""
         phase = self.phase
         whole, metrics = self._count_collection(step)
-        if phase.is_search:
+        if phase.trainer_updates:
             metrics |= self._learn_from(whole, step)
         metrics |= phase.learn(self._played_by_game, step)
         self._whole_texts = len(self.texts)
