@@ -88,6 +88,8 @@ class FirstWin:
     @property
     def is_settled(self) -> bool:
         """Whether both have played enough episodes to judge the player."""
+        if self.needs_clear_lead and self.random_episodes < _WINDOW:
+            return False  # one lucky random win must not rule the player out either
         return len(self.wins) >= _WINDOW and (self.random_wins > 0 or self._is_exhausted)
 
     @property

@@ -124,6 +124,14 @@ def test_lead_must_be_clear(wins, random_wins, random_episodes, is_ahead):
     assert record.is_ahead == is_ahead
 
 
+def test_lucky_random_win_settles_nothing():
+    record = FirstWin(needs_clear_lead=True)
+    record.observe(episodes(120) + episodes(1, won=True, is_random=True))
+    assert not record.is_settled
+    record.observe(episodes(119, is_random=True))
+    assert record.is_settled
+
+
 def test_lucky_warm_start_is_no_prior(recommended, tmp_path):
     lines, policy, _ = take_warm_phase(recommended("Lottery"), tmp_path)
     assert any(line.get("collector_iter/random_mean") for line in lines)

@@ -425,6 +425,7 @@ class Quitter:
         self.command = (folder / "command").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("game", ["Mine", "MineWithExpert"])
 def test_quitter_gets_the_expert_and_a_command(game, tmp_path, no_plots):
     given = {"algorithm": "learn", "agent": f"{__name__}:Quitter", "env": f"{__name__}:{game}"}
