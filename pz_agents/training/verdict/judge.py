@@ -31,7 +31,7 @@ from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.spending import check_no_refusal
 from pz_agents.training.trainer import HeldOutGame, Trainer
-from pz_agents.training.verdict import VERDICT, Verdict, build_verdict
+from pz_agents.training.verdict import VERDICT, Verdict, build_verdict, match_env
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.causes import find_cause, list_cut
 from pz_agents.training.verdict.measures import avoids_costs, is_clipped, tabulate
@@ -321,7 +321,8 @@ class Judge:
         gained = {c.env for c in verdict.comparisons if c.learned and c.measure == "reward"}
         played: list[Trajectory] = []
         for game in self._trainer.held_out_games(self._settings):
-            if game.env not in gained or not avoids_costs(after[game.env]):
+            env = match_env(gained, game.env)  # a user's file may be spelled in another way
+            if not env or not avoids_costs(after[env]):
                 continue
             agent = _ExpertPlayer()
             with self._progress.phase("letting the expert play", 0, self._count):

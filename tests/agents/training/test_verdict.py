@@ -427,9 +427,14 @@ class Quitter:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("game", ["Mine", "MineWithExpert"])
-def test_quitter_gets_the_expert_and_a_command(game, tmp_path, no_plots):
-    given = {"algorithm": "learn", "agent": f"{__name__}:Quitter", "env": f"{__name__}:{game}"}
-    verdict = train(settings_of(given | {"steps": 1, "verdict_episodes": 60}), tmp_path).verdict
+def test_quitter_gets_the_expert_and_a_command(game, tmp_path, no_plots, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "mine.py").write_text(
+        f"from {__name__} import {game} as Base\nclass Game(Base): ..."
+    )
+    given = {"algorithm": "learn", "agent": f"{__name__}:Quitter", "env": "./mine.py:Game"}
+    settings = settings_of(given | {"steps": 1, "verdict_episodes": 60})
+    verdict = train(settings, tmp_path / "run").verdict
     assert str(verdict).startswith("Verdict: it only learned to avoid costs, not to win.")
     assert ("expert success 100.0 %" in str(verdict)) == (game == "MineWithExpert")
     assert verdict.notes[-1].startswith("Try: pz-agents train")
