@@ -190,7 +190,7 @@ _RULES = (
           lambda run: not _lists_commands(run)),
     _Rule("latent", False, "every episode is the same game",
           lambda run: all(game.is_fixed for game in run.traits)),
-    _Rule("latent", False, "a bundled model knows the game",
+    _Rule("latent", False, "pz has a bundled model for this family of games",
           lambda run: run.model == "" and not run.start and _has_bundled_model(run)),
     _Rule("latent", False, "some turns of the game list no commands",
           lambda run: run.model is not None and _has_unlisted_turns(run)),
