@@ -52,7 +52,7 @@ plugins:
         guides/new-algorithm.md: guides/own-algorithm.md
         algorithms/lookahead.md: reference/baselines.md#lookahead
         algorithms/older.md: reference/baselines.md#older-methods
-        algorithms/priors.md: guides/priorzero.md#kinds-of-prior
+        algorithms/priors.md: reference/priorzero.md#kinds-of-prior
         reliability.md: algorithms/training.md#stopping-and-resuming
         guides/trained-model.md: algorithms/training.md#using-a-trained-run
         guides/gpu-node.md: scaling.md
@@ -113,6 +113,7 @@ nav:
   - Methods:
       - Choosing a method: algorithms/index.md
       - UniZero and PriorZero: algorithms/priorzero.md
+      - The warm start: algorithms/warm-start.md
       - PriorZero on your own game: guides/priorzero.md
       - The planner: algorithms/planner.md
       - RL for language models: algorithms/language-models.md
@@ -143,6 +144,7 @@ nav:
           - Matrix keys: reference/matrix.md
           - Names in other tools: reference/other-tools.md
       - Rules: reference/rules.md
+      - PriorZero's details: reference/priorzero.md
       - Baselines and older methods: reference/baselines.md
       - Environments: reference/environments.md
       - Requests to a model: reference/requests.md

@@ -177,7 +177,7 @@ _UNLESS_ZERO = {
     "collector_iter/random_mean": "at random {collector_iter/random_mean:.0%}",
     "trust/head": "head trust {trust/head:.2f}",
     "trust/tree": "tree trust {trust/tree:.2f}",
-    "train/memory": "(memory)",
+    "train/memory": "(with memory)",
     "warm_start/learning": "(warm start)",
     "teaching/tokens": "(the teacher's play)",
     "teaching/guides": "(the model guides)",
@@ -214,7 +214,7 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
         }
     shown: dict[str, Any] = {**metrics, "cut": share_of_cut_replies(metrics)}
     searches = metrics.get("validation/searches", 1)
-    shown["validated_player"] = "search wins" if searches else "networks win"
+    shown["validated_player"] = "search wins" if searches else "critic wins"
     if metrics.get("sampled_tokens"):
         shown["speed"] = metrics["sampled_tokens"] / max(metrics["seconds"], 1e-9)
     line = _CRITIC_LINE if "value_loss" in metrics else _LINE

@@ -20,7 +20,7 @@ ID_VERSION = "0.1.0"
 _LATER = {
     "language": ("propose", "proposals", "keep_replies", "template"),
     "language_learner": ("linear_decay", "trained_layers"),
-    "warm_start": ("random_play", "adaptive_stop"),
+    "warm_start": ("random_play", "clear_lead", "adaptive_stop"),
     "teaching": ("fair_trial", "stop_early", "hindsight_episodes"),
     "tuning": ("recurring_states", "seek_wins", "vary_arguments"),
     "frontier": (

@@ -261,7 +261,7 @@ def test_short_warm_start_trains_on(recommended, tmp_path):
 def test_console_names_who_plays(recommended, tmp_path):
     train(recommended("Sign", steps=2), tmp_path / "run")
     line = read_metrics(tmp_path / "run/metrics.jsonl")[-1] | {"validation/search_lead": 1}
-    assert "validation: networks win" in step_line(line)
+    assert "validation: critic wins" in step_line(line)
     assert "validation: search wins" in step_line(line | {"validation/searches": 1})
 
 
