@@ -329,7 +329,7 @@ def _compared_constant_keys(cell: _Stored) -> bool:
 def _writes_prose(cell: _Stored) -> bool:
     """Return whether a model that is not pz's own replied freely, or a user's agent played."""
     if cell.spec.model is None:
-        return ":" in cell.spec.algorithm
+        return ":" in cell.spec.algorithm or cell.spec.algorithm.endswith(".py")
     is_ours = re.match(r"(?:tiny|mini(?:-\w+)?)(?:\?|$)|recipe:", strip_backend(cell.spec.model))
     return not (is_ours or cell.play.get("choose"))
 
@@ -353,9 +353,9 @@ def _may_have_lost_answers(cell: _Stored) -> bool:
 def _may_have_mixed_episodes(cell: _Stored) -> bool:
     """Return whether a user's agent, not named as a class, played several long episodes."""
     agent = str(cell.spec.train.get("agent", "")) if cell.spec.is_trained else cell.spec.algorithm
-    if command_prefix(agent) or not re.search(r":[a-z_][\w.]*$", agent):
+    if command_prefix(agent) or not re.search(r":[a-z_][\w.]*$|\.py$", agent):
         return False
-    return sum(episode.turns > 1 for episode in cell.episodes) > 1
+    return len([episode for episode in cell.episodes if episode.turns > 1]) > 1
 
 
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect

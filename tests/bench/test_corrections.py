@@ -292,6 +292,7 @@ def test_misread_prose_marks_a_cell(env, model, invalid, names, make_cell):
     ("agent", "turns", "is_marked"),
     [
         ("./mine.py:seeker", 5, True),
+        ("./mine.py", 5, True),
         ("./mine.py:seeker", 1, False),
         ("./mine.py:Batched", 5, False),
         ("program:./mine.py:solve", 5, False),
