@@ -178,6 +178,8 @@ def bench(
             _logger.warning("checkpoint left out: %s", "; ".join(faults))
             continue
         player = Player(settings, path / "policy" if path else None)
+        if path:
+            player.state.read(path)
         step = checkpoint.step_of(path) if path else 0
         rows.append({"step": step, **player.evaluate(episodes)})
         if on_row is not None:
