@@ -41,6 +41,12 @@ _CHANGED_VALUE = re.compile(
     r"|squared|cubed|factorial|plus|minus|and (?:a|one|up|more)|at (?:least|most)|is not|isn't)\b",
     re.IGNORECASE,
 )
+# A second value in words. A small number counts only in a list: "the two boys" names none.
+_SPELLED_VALUE = re.compile(
+    r"\b(?:eleven|twelve|(?:twen|thir|four|for|fif|six|seven|eigh|nine)(?:teen|ty))\b"
+    r"|\b(?<!each )(?:zero|one|two|three|four|five|six|seven|eight|nine|ten)(?:,| and| to |$)",
+    re.IGNORECASE,
+)
 _UNIT_WORDS = 4
 
 
@@ -73,7 +79,7 @@ def read_value(answer: str, *, is_number: bool) -> str | None:
         return None
     tokens = _split_tokens(" ".join(sentences[min([*leads, valued[-1]]) :]))
     text = " ".join(tokens)
-    if _DOUBT.search(text) or _CHANGED_VALUE.search(text) or OTHER_NO_UNIT.search(text):
+    if any(words.search(text) for words in (_DOUBT, _CHANGED_VALUE, _SPELLED_VALUE, OTHER_NO_UNIT)):
         return None
     values: dict[object, str] = {}
     for formula, words in _find_formulas(tokens):

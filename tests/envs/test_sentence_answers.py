@@ -53,6 +53,8 @@ def test_sentence_is_graded_by_its_value(sentence):
         "It is 90 or eighty.",
         "It is 80, 85, 90.",
         "It is 80 90.",
+        "It is eighty, 90, seventy.",
+        "It is nine, 90.",
         "It is 80-90 liters.",
         "It is 80/90.",
         "It holds 80 liters, 90 liters.",
