@@ -152,7 +152,7 @@ def evaluate(
     concurrency = concurrency or _default_concurrency(model)
     with _meter(max_usd, prices or ()):
         slots = max(concurrency, _SLOTS)
-        player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, slots)
+        player = _load_player(agent, model, record, plan, kwargs, slots)
         if agent == "tools" and (names := getattr(player, "tool_names", ())):
             say(f"tools: {', '.join(names)}", err=True)
         if asks_for_batches and plays_one_at_a_time(player):
@@ -222,7 +222,7 @@ def _load_player(
     agent: str,
     spec: str,
     record: PlayRecord,
-    kwargs: dict[str, Any],
+    plan: PlayPlan,
     given: Mapping[str, Any],
     slots: int,
 ) -> Agent:
@@ -231,7 +231,9 @@ def _load_player(
     from pz_agents.models import load_model
     from pz_agents.policy_records.runs import read_run_settings
     from pz_agents.sdk.loading import agent_names, load_agent, needs_model
+    from pz_agents.sdk.trainee import load_trainee
 
+    kwargs = plan.agent_kwargs
     if agent in TRAINERS and "folder" in kwargs:
         kwargs = {"slots": slots, **kwargs}
         stored = read_run_settings(str(kwargs["folder"])) or {}
@@ -245,6 +247,9 @@ def _load_player(
         from pz_agents.llm_rl.collector import take_precision
 
         take_precision(model, record)
+    if model is not None and plan.trainee_play is not None:
+        trainee: Agent = load_trainee(agent, model, plan.trainee_play, kwargs)
+        return trainee
     is_inherited = kwargs.get("choose") is True and "choose" not in given
     if is_inherited and not getattr(model, "can_choose", False):
         say(f"{spec} cannot choose token by token as its run did: replies are free", err=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import shlex
 from collections.abc import Mapping
@@ -24,7 +23,8 @@ from pz_agents.policy_records.play import (
     spell_setting,
 )
 from pz_agents.policy_records.runs import read_run_settings
-from pz_agents.sdk.loading import is_program, load_object, needs_model
+from pz_agents.sdk.arguments import PLAY_SETTINGS, select_play_settings
+from pz_agents.sdk.loading import BUILT_IN, complete_name, is_program, load_object, needs_model
 from pz_agents.training.inputs import find_working_folder
 from pz_envs.errors import ConfigError
 
@@ -33,13 +33,15 @@ from pz_envs.errors import ConfigError
 class PlayPlan:
     """How an evaluation is played, and ``lines`` that tell the user what a record has decided.
 
-    ``max_turns`` is None where the game decides it.
+    ``max_turns`` is None where the game decides it. ``trainee_play`` has the run's settings of play
+    if the agent is the one that the run has trained in; they then hold for each call of its model.
     """
 
     agent_kwargs: dict[str, Any]
     env_kwargs: dict[str, Any]
     max_turns: int | None
     lines: list[str]
+    trainee_play: dict[str, Any] | None = None
 
 
 def find_trainer(agent: str, model: str) -> str | None:
@@ -124,9 +126,20 @@ def plan_play(
         given = {**agent_kwargs, **env_kwargs}
         recorded = {**for_agent, **for_env, "max_turns": None if on_file else play.max_turns}
     given |= {} if max_turns is None else {"max_turns": max_turns}
+    run, trainee_play = read_run(policy or None), None
+    if _is_runs_agent(agent, str(run.get("agent", "")), policy):
+        trainee_play = record.agent_kwargs(evaluation=True)
+        trainee_play |= {name: agent_kwargs[name] for name in PLAY_SETTINGS if name in agent_kwargs}
+        for_agent = dict(run.get("agent_kwargs", {}))
+    played = {
+        **(trainee_play or {}),
+        **for_agent,
+        **for_env,
+        "max_turns": recorded.get("max_turns"),
+    }
     taken = [
         spell_setting(name, value)
-        for name, value in {**for_agent, **for_env, "max_turns": recorded.get("max_turns")}.items()
+        for name, value in played.items()
         if value is not None and name not in given
     ]
     lines = [f"{policy} plays as in its run: {' '.join(taken)}"] if taken else []
@@ -134,7 +147,6 @@ def plan_play(
         lines.append(
             f"{policy} learned its rows without an instruction, so it is asked without one"
         )
-    run = read_run(policy or None)
     if run.get("agent", "zeroshot") != "zeroshot" and agent == "zeroshot":
         # Code that a run names is run only on request.
         settings = (spell_setting(*pair) for pair in run.get("agent_kwargs", {}).items())
@@ -147,7 +159,22 @@ def plan_play(
         {**for_env, **env_kwargs},
         max_turns or play.max_turns,
         lines,
+        trainee_play,
     )
+
+
+def _is_runs_agent(agent: str, trained: str, policy: str) -> bool:
+    """Return whether ``agent`` is the user's own that the run of ``policy`` has ``trained`` in."""
+    if not (":" in agent or agent.endswith(".py")) or is_program(agent):
+        return False
+    agent = complete_name(agent)
+    path, _, name = agent.rpartition(":")
+    if not path.endswith(".py"):
+        return agent == trained
+    trained = f"{trained}:{name}" if trained.endswith(".py") else trained
+    trained_path, _, trained_name = (_find_own_file(trained, policy) or trained).rpartition(":")
+    files = {Path(file).expanduser().resolve() for file in (path, trained_path)}
+    return name == trained_name and len(files) == 1
 
 
 def accepted_kwargs(agent: str, recorded: Mapping[str, Any]) -> dict[str, Any]:
@@ -159,6 +186,8 @@ def accepted_kwargs(agent: str, recorded: Mapping[str, Any]) -> dict[str, Any]:
     if agent == "zeroshot" or not recorded:
         return dict(recorded)
     uses_model = agent not in TRAINERS and needs_model(agent)
-    takes = inspect.signature(load_object(agent)).parameters if uses_model else ()
+    takes = select_play_settings(load_object(agent), recorded) if uses_model else {}
     own = () if agent == "tools" or (uses_model and is_program(agent)) else ("temperature",)
-    return {name: recorded[name] for name in recorded if name in takes and name not in own}
+    if takes.get("choose") == "whole" and agent not in BUILT_IN:  # it draws the command itself
+        own = ()
+    return {name: value for name, value in takes.items() if name not in own}

@@ -168,4 +168,4 @@ def wilson(successes: float, trials: float) -> tuple[float, float]:
     middle = (share + _Z * _Z / (2 * trials)) / scale
     spread = math.sqrt(share * (1 - share) / trials + _Z * _Z / (4 * trials * trials))
     half = _Z * spread / scale
-    return max(middle - half, 0.0), min(middle + half, 1.0)
+    return max(middle - half, 0.0) if share else 0.0, min(middle + half, 1.0)

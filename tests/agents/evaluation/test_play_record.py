@@ -172,3 +172,29 @@ def test_all_tasks_drop_the_endless_draw():
     assert finite.in_env("pz/ScienceWorld-v0").env_kwargs == {"task": "boil"}
     assert finite.in_env("pz/WebShop-v0") == record.in_env("pz/WebShop-v0")
     assert finite.in_env("Mine-v0").env_kwargs == {"draw": "task"}
+
+
+OWN_AGENT = """
+from pz_agents.prompting import ZeroShot
+
+
+class Own(ZeroShot):
+    def __init__(self, model, **options):
+        super().__init__(model, **options)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("choose", [False, "whole"])
+def test_eval_plays_a_users_agent_as_its_run_did(choose, episodes, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "own.py").write_text(OWN_AGENT)
+    play = {"choose": choose, "max_new_tokens": 2, "max_turns": 3, "verdict_episodes": 0}
+    given = {**SMALL, **play, "model": "tiny", "env": "pz/NumberLine-v0", "agent": "./own.py:Own"}
+    train(settings_of(given, "test"), tmp_path / "run")
+    said = pz("eval", "--agent", tmp_path / "own.py", "--model", "run", "-n", 4).stderr
+    assert "temperature=0" in said
+    inside, after = (
+        {item.key: [step.action for step in item.steps] for item in played} for played in episodes
+    )
+    assert after == inside
