@@ -42,6 +42,13 @@ class TableLayout(Settings):
     folded: bool = False
     """The pages show only its title, until a reader opens it. The first table is always open."""
 
+    subsets: Mapping[str, str] = {}
+    """Further columns from the same episodes: a heading, and a glob over the ids of its tasks. They
+    are in no rank or mean."""
+
+    deviation: bool = False
+    """Show the mean ± the standard deviation over seeds, in place of the interval."""
+
 
 class PublishedRow(Settings):
     """Figures of others, shown under the measured rows and never ranked."""
@@ -54,3 +61,6 @@ class PublishedRow(Settings):
 
     scores: Mapping[str, pydantic.FiniteFloat] = pydantic.Field(min_length=1)
     """The figure by a column's heading, in the unit that the column shows."""
+
+    deviations: Mapping[str, pydantic.NonNegativeFloat] = {}
+    """The published standard deviation of a figure, by the same heading."""

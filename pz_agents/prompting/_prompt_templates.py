@@ -177,6 +177,12 @@ class PromptTemplates(Settings):
     command: TemplateText = "{{ reply }}"
     """The command that a reply stands for; spaces around it are removed."""
 
+    well_formed: TemplateText = "True"
+    """Whether a reply has the right form; unless `True`, the turn's notes say `malformed`."""
+
+    quote: TemplateText = "{{ command }}"
+    """The reply that stands for a given `command`, such as an expert's."""
+
     @property
     def shows_commands(self) -> bool:
         """Whether a message uses the variable ``commands``."""
@@ -206,6 +212,10 @@ class PromptTemplates(Settings):
         answer: Message = {"role": "assistant", "content": said}
         messages = (question, answer) if self.conversation else ()
         return Exchange(values["turn"], values["observation"], reply, command, messages)
+
+    def is_well_formed(self, values: Mapping[str, Any], reply: str) -> bool:
+        """Return whether a whole reply has the form that the prompt asks for."""
+        return render(self.well_formed, {**values, "reply": reply}).strip() == "True"
 
 
 def turn_variables(

@@ -1,6 +1,7 @@
 """The agent ``templated``: its whole prompt is data, so it can follow a published protocol.
 
 It adds nothing to the templates. Each prompt is rendered anew from text, as those protocols do.
+It can be trained, and then sees the same prompts.
 """
 
 from __future__ import annotations
@@ -8,8 +9,10 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
+
+import numpy as np
 
 from pz_agents.config import parse_settings
 from pz_agents.models.protocol import (
@@ -17,13 +20,21 @@ from pz_agents.models.protocol import (
     GenerateRequest,
     LanguageModel,
     Message,
+    begin_reply,
+    close_reply,
     counted,
     training_sample,
 )
-from pz_agents.prompting._prompt_templates import Exchange, PromptTemplates, turn_variables
+from pz_agents.prompting._prompt_templates import (
+    Exchange,
+    PromptTemplates,
+    render,
+    turn_variables,
+)
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs.errors import ConfigError
+from pz_envs.textenv import text_env
 
 _logger = logging.getLogger(__name__)
 
@@ -51,11 +62,15 @@ class TemplatedAgent(CallableAgent):
             observations.
         temperature: 0 is greedy.
         max_new_tokens: the most tokens of a reply.
+        bare_commands: the game takes each command as it is, and looks for no tag or last line in
+            it. A matrix's protocol always does so.
 
     Raises:
         ConfigError: an argument or a template is wrong.
         DataError: a file that the templates quote cannot be downloaded.
     """
+
+    _bare_commands = False
 
     def __init__(
         self,
@@ -63,6 +78,7 @@ class TemplatedAgent(CallableAgent):
         prompt: Mapping[str, Any] | None = None,
         temperature: float = 1.0,
         max_new_tokens: int = 128,
+        bare_commands: bool = False,
     ) -> None:
         if not 0 <= temperature < math.inf:
             raise ConfigError(f"temperature={temperature}: allowed are 0 (greedy) and above")
@@ -74,6 +90,7 @@ class TemplatedAgent(CallableAgent):
         self._sources = self._templates.load_sources()
         self._temperature = float(temperature)
         self._max_new_tokens = max_new_tokens
+        self._bare_commands = bare_commands
         self._episodes: dict[str, _Episode] = {}
         self._has_warned = False
 
@@ -83,11 +100,35 @@ class TemplatedAgent(CallableAgent):
         completions = self.model.generate([question.request for question in questions])
         return list(map(self._read_reply, turns, questions, completions))
 
+    def quote(self, turn: Turn, text: str) -> Action:
+        """Return the action as if the model had replied with the command ``text``.
+
+        The template ``quote`` writes that reply. Its sample is ``quoted``, with log-probs of 0.
+
+        Raises:
+            ConfigError: the template ``command`` reads another command in that reply.
+        """
+        question = self._write_question(turn)
+        reply = render(self._templates.quote, {**question.variables, "command": text})
+        ids = close_reply(self.model, begin_reply(self.model, reply))
+        given = Completion(ids, np.zeros(len(ids), np.float32), reply, "stop", self.model.version)
+        action = self._read_reply(turn, question, given)
+        if action.text.casefold() != text.strip().casefold():
+            raise ConfigError(
+                f"the prompt's `quote` writes {reply!r} for {text!r}, and its `command` reads "
+                f"{action.text!r} there. Let `quote` write the form that the prompt asks for"
+            )
+        return replace(action, sample=action.sample and replace(action.sample, quoted=True))
+
     def end(self, trajectory: Trajectory) -> None:
         """Forget the episode."""
         self._episodes.pop(trajectory.key, None)
 
     def _write_question(self, turn: Turn) -> _Question:
+        if self._bare_commands and turn.episode.env is not None:
+            text_env(turn.episode.env)._takes_bare_commands = True
+        if turn.index == 0:  # an episode that was played before may have had this key
+            self._episodes.pop(turn.episode.key, None)
         episode = self._episodes.setdefault(turn.episode.key, _Episode(turn.observation))
         variables = turn_variables(turn.index + 1, episode.opening, turn.observation, turn.info)
         variables |= self._sources
@@ -114,6 +155,8 @@ class TemplatedAgent(CallableAgent):
         notes: dict[str, Any] = {"thought": completion.thought} if completion.thought else {}
         if completion.text.strip() != exchange.command:
             notes["reply"] = completion.text
+        if not self._templates.is_well_formed(question.variables, completion.text):
+            notes["malformed"] = True
         ids = question.request.prompt_ids
         sample = training_sample(ids, completion, self._temperature)
         notes = counted(notes, ids, completion) if sample is None else notes

@@ -20,7 +20,7 @@ from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import BUILT_IN, agent_names, is_run, needs_model
 from pz_bench.cell.outputs import note_import_writes
-from pz_bench.protocol.schema import Protocol
+from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_envs._editions import edition_of
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
@@ -172,6 +172,16 @@ class Spec(CellSettings):
     def read_protocol(self) -> Protocol | None:
         """Return the cell's protocol, if it has one; raises ConfigError for a wrong key."""
         return parse_settings(Protocol, self.protocol, "protocol") if self.protocol else None
+
+    @property
+    def _trains_with_prompt(self) -> bool:
+        """Whether its language model learns with the protocol's prompt."""
+        return bool(self.protocol.get("training") and self.model and self.is_trained)
+
+    @property
+    def _has_prompt(self) -> bool:
+        """Whether the protocol's prompt is the one that its model sees."""
+        return self.algorithm == TEMPLATED or self._trains_with_prompt
 
     @property
     def _task_keys(self) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from pz_agents.sdk.loading import is_program
 from pz_agents.training.configure.loading import build_settings
 from pz_bench.cell.contents import map_texts
 from pz_bench.cell.spec import Spec, uses_model
+from pz_bench.protocol.schema import TEMPLATED
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
 
@@ -31,6 +32,10 @@ def training_settings(spec: Spec) -> Any:
     for key in decided.keys() & spec.train.keys():
         raise ConfigError(f"{spec.title}: `train.{key}` is the cell's own; set it in the row")
     given = {"env_kwargs": spec.env_kwargs, **spec.train, **decided}
+    if spec._trains_with_prompt:
+        prompted = {"prompt": spec.protocol.get("prompt"), "bare_commands": True}
+        given["agent_kwargs"] = {**prompted, **given.get("agent_kwargs", {})}
+        given.setdefault("agent", TEMPLATED)
     settings = build_settings(given, f"{spec.title}: train", record=_starting_record(spec))
     for key in ("runtime", "resources"):
         if (value := getattr(settings, key, None)) and value != "local":

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import inspect
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
-from pz_agents.algorithms import TRAINERS, is_algorithm
+import pydantic
+
+from pz_agents.algorithms import TRAINERS, is_algorithm, load_algorithm, short_name
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.loading import complete_name, load_object
 from pz_agents.training.configure.presets import merge_settings
@@ -23,6 +25,8 @@ from pz_bench.matrix import Matrix, Row, expand, parse_matrix
 from pz_bench.matrix.expansion import locate_agent, match_names, rows_on
 from pz_bench.matrix.names import is_glob, match_environments
 from pz_envs import catalog
+from pz_envs._records.splits import warn_once
+from pz_envs.errors import ConfigError
 
 _TASK_KEYS = ("env_kwargs", "episodes", "max_turns", "tests", "seeds", "optional", "presets")
 _PROTOCOL_KEYS = ("tasks", "protocol", "files")
@@ -139,7 +143,34 @@ def _make_row(matrix: Matrix, algorithm: str, env: str) -> dict[str, Any]:
         values["train"] = matrix.defaults.train
     if on_env and (train := avoid_scored_split(peer, [peer])):
         values["train"] = {**train, **values.get("train", {})}
+    if is_algorithm(algorithm) and (options := values.get("train", {}).get("options")):
+        values["train"] = {**values["train"], "options": _fit_options(algorithm, options)}
     return values | {"algorithms": [algorithm], "environments": [env]}
+
+
+def _fit_options(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of another row's options that ``algorithm`` takes, and warn of the others."""
+    defaults, name = load_algorithm(algorithm).defaults, short_name(algorithm)
+
+    def is_valid(given: Mapping[str, Any]) -> bool:
+        try:
+            type(defaults).model_validate({**defaults.model_dump(), **given})
+        except (pydantic.ValidationError, ConfigError):
+            return False
+        return True
+
+    taken = dict(options)
+    if not is_valid(options):
+        taken = {key: value for key, value in options.items() if is_valid({key: value})}
+    for key, value in options.items():
+        if key not in taken:
+            warn_once(f"{name} cannot take the matrix's option {key}={value}, and goes without it")
+        elif key in defaults.model_fields_set and (own := getattr(defaults, key)) != value:
+            warn_once(
+                f"{name} has {key}={own}, and gets the matrix's {value}. To keep its own: "
+                f"--set train.options.{key}={own}"
+            )
+    return taken
 
 
 def trains_on_split(learner: CellSettings, scored: CellSettings) -> bool:

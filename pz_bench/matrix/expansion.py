@@ -208,7 +208,8 @@ def select(
     """Return the cells that the names and globs choose, and the others; no name chooses all.
 
     Agents without a model stay whatever ``models`` says. A trained cell brings its further
-    evaluations along, and every cell those whose weights it needs.
+    evaluations along, and every cell those whose weights it needs. A cell that trains by a protocol
+    also brings its untrained model, which is step 0 of its curve.
 
     Raises:
         ConfigError: a name chooses no cell, or all of them together choose none.
@@ -219,13 +220,15 @@ def select(
     players = _match("--algorithms", algorithms, {spec.algorithm for spec in cells})
     envs = _match("--environments", environments, {spec.env for spec in cells})
     named = _match("--models", models, set(filter(None, played)))
-    chosen = {
-        needed.model_dump_json()
+    wanted = [
+        spec
         for spec, model in zip(cells, played, strict=True)
         if spec.algorithm in players and {spec.env, spec.source.env} & envs
         if model is None or model in named
-        for needed in (spec, spec.source, spec.start)
-    }
+    ]
+    starts = {(spec.model, spec.env) for spec in wanted if spec._trains_with_prompt}
+    wanted += [s for s in cells if s.algorithm == TEMPLATED and (s.model, s.env) in starts]
+    chosen = {need.model_dump_json() for spec in wanted for need in (spec, spec.source, spec.start)}
     if not chosen:
         given = ", ".join((*algorithms, *environments, *models))
         raise ConfigError(f"no cell of the matrix has all of {given}. Its cells: pz-bench plan")
@@ -314,7 +317,9 @@ def _expand_row(
             if files:
                 values["env_kwargs"] = {**values.get("env_kwargs", {}), **files}
             if values.get("protocol"):
-                values["protocol"] = _settle_prompt(values["protocol"], algorithm, where)
+                learns = trained and uses_model(algorithm) and values["protocol"].get("training")
+                has_prompt = algorithm == TEMPLATED or bool(learns)
+                values["protocol"] = _settle_prompt(values["protocol"], has_prompt, where)
             values |= count_episodes(env, values)
             further = {
                 key: values.pop(key) for key in ("tests", "players", "best") if key in values
@@ -392,10 +397,10 @@ def count_episodes(env: str, values: Mapping[str, Any]) -> dict[str, int]:
     return {}
 
 
-def _settle_prompt(protocol: Mapping[str, Any], algorithm: str, where: str) -> dict[str, Any]:
-    """Return a protocol with the prompt that ``algorithm`` gets on this machine, for its id."""
+def _settle_prompt(protocol: Mapping[str, Any], has_prompt: bool, where: str) -> dict[str, Any]:
+    """Return a protocol with the prompt that a cell gets on this machine, if any, for its id."""
     parsed = parse_settings(Protocol, protocol, f"{where}: protocol")
-    if algorithm != TEMPLATED:
+    if not has_prompt:
         return {key: protocol[key] for key in protocol if key != "prompt"} or {"name": parsed.name}
     sources = parsed.prompt.sources
     absent = {name: None for name, s in sources.items() if s and s.optional and not s.is_present()}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -34,10 +35,11 @@ def fetch_prompts(matrix: Matrix) -> Iterator[str]:
     Raises:
         DataError: one that is not optional cannot be downloaded.
     """
-    rows = (row for row in matrix.rows if TEMPLATED in row.algorithms)
-    levels = [(row, *extra) for row in rows for extra in ((), *zip(matrix.adjust))]
-    given = (_merge_levels(TEMPLATED, matrix.defaults, *level).get("protocol") for level in levels)
-    protocols = [parse_settings(Protocol, p, f"{matrix.name}: protocol") for p in given if p]
+    protocols = []
+    for row, extra in itertools.product(matrix.rows, ((), *zip(matrix.adjust))):
+        given = _merge_levels(TEMPLATED, matrix._defaults_of(row), row, *extra).get("protocol")
+        if given and (TEMPLATED in row.algorithms or given.get("training")):
+            protocols.append(parse_settings(Protocol, given, f"{matrix.name}: protocol"))
     for source in dict.fromkeys(s for p in protocols for s in p.prompt.sources.values() if s):
         try:
             source.fetch()
@@ -125,6 +127,7 @@ def describe_leaderboard(matrix: Matrix) -> Reference | None:
                 f"{matrix.name}: two games are called `{game.name}`; give each a `column_label`"
             )
     known = {OVERALL, *(name for g in games.values() for name in (g.name, g.group, g.env))}
+    known.update(heading for table in matrix.tables for heading in table.subsets)
     for row in matrix.published:
         for name in sorted(row.scores.keys() - known):
             raise ConfigError(

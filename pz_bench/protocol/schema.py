@@ -58,6 +58,17 @@ class Protocol(Settings):
     prompt: PromptTemplates = PromptTemplates()
     """The prompt of the agent `templated`."""
 
+    training: bool = False
+    """Language models are trained and evaluated as the agent `templated`, with this prompt."""
+
+    @pydantic.model_validator(mode="after")
+    def _check_training(self) -> Protocol:
+        rules = ("opening", "intercept", "restart", "score", "whole_percent")
+        for name in rules if self.training else ():
+            if getattr(self, name) != type(self).model_fields[name].default:
+                raise ValueError(f"`{name}` holds only in evaluation, so `training` cannot be set")
+        return self
+
 
 class PublishedBoard(Settings):
     """A published leaderboard whose protocol the matrix follows."""

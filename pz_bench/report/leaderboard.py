@@ -237,7 +237,8 @@ def build(
         board = _with_games(board, lines, training or {})
     board = _with_ranks(replicate(claims, board, lines, training or {}), lines, shared)
     if reference is not None:
-        board, published = add_standings(board, lines, results, reference, published), ()
+        board = add_standings(board, lines, results, reference, published)
+        published = published if any(table.subsets for table in tables) else ()
     else:  # a published leaderboard is in percent
         board = games.show_points(board, published)
     board = add_answer(add_layout(board, lines, tables, published), lines, question, answer)

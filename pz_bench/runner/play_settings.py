@@ -6,7 +6,6 @@ The tasks and the turn limit are the matrix's, because all rows of a column shar
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -22,6 +21,7 @@ from pz_agents.policy_records.play import (
     spell_setting,
 )
 from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.sdk.arguments import select_play_settings
 from pz_agents.sdk.loading import load_object
 from pz_bench import store
 from pz_bench.cell import CellSpec, plays_trained_in_program, training_settings
@@ -55,8 +55,7 @@ def agent_kwargs_of(spec: CellSpec, source: Path | None = None) -> dict[str, Any
         recorded = {"agent": training_settings(spec).agent}
     if recorded and not spec.is_trained:
         agent = run_agent(spec.algorithm) if spec.run_method else spec.algorithm
-        takes = inspect.signature(load_object(agent)).parameters
-        recorded = {name: value for name, value in recorded.items() if name in takes}
+        recorded = select_play_settings(load_object(agent), recorded)
     return {**recorded, **spec.agent_kwargs}
 
 

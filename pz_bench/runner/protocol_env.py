@@ -10,7 +10,7 @@ import gymnasium
 
 from pz_agents.prompting._prompt_templates import render
 from pz_bench.cell import CellSpec
-from pz_bench.protocol.schema import TEMPLATED, Protocol
+from pz_bench.protocol.schema import Protocol
 from pz_envs import catalog
 from pz_envs._wrapped import WrappedEnv
 from pz_envs.errors import ConfigError
@@ -31,7 +31,7 @@ def make_cell_env(
     game = catalog.make_env(env_id, purpose="eval", **{"admissible_commands": lists, **kwargs})
     env: gymnasium.Env[str, str] = game
     if protocol:
-        text_env(game)._takes_bare_commands = spec.algorithm == TEMPLATED
+        text_env(game)._takes_bare_commands = spec._has_prompt
         env = ProtocolRules(game, protocol)
     if spec.tasks:
         known = game.task_range or ()

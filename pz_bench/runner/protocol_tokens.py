@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from pz_agents.prompting._prompt_templates import Exchange, turn_variables
 from pz_bench.cell import CellSpec, canonical
-from pz_bench.protocol.schema import TEMPLATED, Protocol
+from pz_bench.protocol.schema import Protocol
 from pz_envs.errors import ConfigError
 
 _CHARS_PER_TOKEN = 4
@@ -36,7 +36,7 @@ class EpisodeTokens(NamedTuple):
 
 def estimate_tokens(spec: CellSpec) -> EpisodeTokens | None:
     """Return the tokens of an episode that uses all turns; None without a protocol's prompt."""
-    if not spec.protocol or spec.algorithm != TEMPLATED:
+    if not spec.protocol or not spec._has_prompt:
         return None
     reply = _USED_REPLY * float(spec.agent_kwargs.get("max_new_tokens", 128))
     prompts = _count_prompts(canonical(spec.protocol), spec.max_turns)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Literal
 
 from pz_agents.prompting.conversation import TEMPLATES, for_family
-from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.store import CellResult
 from pz_envs.families import EnvRow
 
@@ -23,7 +22,7 @@ def how_listed(cell: CellResult, row: EnvRow) -> Listing:
     is_hidden = spec.protocol and not spec.protocol.get("list_commands")
     if is_hidden or spec.env_kwargs.get("admissible_commands") is False:
         return "no"
-    if spec.algorithm == TEMPLATED and (protocol := spec.read_protocol()):
+    if spec._has_prompt and (protocol := spec.read_protocol()):
         return "prompt" if protocol.prompt.shows_commands else "no"
     template = TEMPLATES.get(str(cell.play.get("template")))
     if template is None:

@@ -13,7 +13,7 @@ import numpy as np
 
 from pz_bench import stats
 from pz_bench.cell import flatten_settings
-from pz_bench.protocol.schema import OVERALL, Game, Reference
+from pz_bench.protocol.schema import OVERALL, TEMPLATED, Game, Reference
 from pz_bench.scores.decoding import list_changed_fields
 from pz_bench.scores.instances import find_env_row, matrix
 from pz_bench.scores.summary import _interval, score
@@ -21,7 +21,7 @@ from pz_bench.store import CellResult
 
 Groups = Mapping[str, Sequence[Game]]
 
-_OF_PLAYER = ("algorithm", "agent_kwargs", "protocol.prompt", "max_tokens")
+_OF_PLAYER = ("algorithm", "agent_kwargs", "protocol.prompt", "max_tokens", "train.")
 _COMPARED = (
     *("algorithm", "agent_kwargs", "protocol", "env_kwargs", "tasks", "episodes", "max_turns"),
     *("max_tokens", "max_seconds", "max_invalid_streak", "max_repeats"),
@@ -50,6 +50,11 @@ def find_changes(cell: CellResult, game: Game) -> Changes:
         dict(flatten_settings({key: settings[key] for key in _COMPARED if key in settings}))
         for settings in (cell.spec.model_dump(mode="json"), game.settings)
     )
+    if cell.spec._trains_with_prompt:  # any algorithm may, with the matrix's training settings
+        played["algorithm"] = wanted["algorithm"] = TEMPLATED
+        trained = dict(flatten_settings(cell.spec.train, "train."))
+        for key, value in flatten_settings(game.settings.get("train", {}), "train."):
+            played[key], wanted[key] = trained.get(key, "null"), value
     ignored = tuple(f"env_kwargs.{name}" for name in (*game.files, *_OF_ENGINE))
     changes = Changes([], list_changed_fields([cell]))
     for key in sorted(played.keys() | wanted.keys()):

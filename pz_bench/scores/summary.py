@@ -50,7 +50,7 @@ _SEARCHED = ("evaluator_step/searched", "collector_iter/searched_mean")
 _Method = Literal["wilson", "bootstrap", "constant", "seeds"]
 
 
-@added_from("training_cpu_seconds")
+@added_from("training_cpu_seconds", "seed_values")
 @dataclass(frozen=True, slots=True)
 class Score:
     """What one row reached on one environment.
@@ -92,7 +92,10 @@ class Score:
     ``training_episodes`` and ``training_tokens`` (sampled) are those of a training, as means over
     seeds. They are None if not recorded, and in a further evaluation of another cell's weights.
     The same holds for ``training_cpu_seconds``. ``imagined_steps`` is the mean number of a world
-    model's steps in an episode; None for a player that notes none.
+    model's steps in an episode; None for a player that notes none. ``seed_values`` has the
+    ``value`` of each of the ``seeds`` alone. ``training_turns`` are those that a training sent to
+    the game, and ``retries_per_loss`` is the share of its lost attempts that it retried.
+    ``learned_route``: the training returned to states, and learned the best route that it found.
     """
 
     environment: str
@@ -149,6 +152,10 @@ class Score:
     training_tokens: float | None = None
     training_cpu_seconds: float | None = None
     imagined_steps: float | None = None
+    seed_values: tuple[float, ...] = ()
+    training_turns: float | None = None
+    retries_per_loss: float | None = None
+    learned_route: bool = False
 
 
 def score(
@@ -254,6 +261,7 @@ def score(
         searched=_searched(played_cells),
         changes=tuple(map(portable, list_changed_fields(played_cells))),
         doubts=tuple(list_doubts(episodes)),
+        seed_values=tuple(map(rounded, np.nanmean(values, axis=1))),
     )
     if all(times := [cell.training_cpu_seconds for cell in played_cells]):
         result = replace(result, training_cpu_seconds=rounded(sum(times) / len(times)))

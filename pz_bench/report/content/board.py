@@ -32,7 +32,7 @@ MOST_COLUMNS = 9
 """Environments in a page's first table; so many fit a window of 1,280 pixels."""
 
 
-@added_from("display_name")
+@added_from("display_name", "subset_of")
 @dataclass(frozen=True, slots=True)
 class Environment:
     """A column: one environment of the suite and what its number means.
@@ -46,6 +46,8 @@ class Environment:
     shows the mean return; its scores are then shares of this range. ``max_points`` is set where it
     shows a game's points. ``label`` is the matrix's name for the column. The heading, ``short``,
     adds the name of a stand-in to it. Pages show ``display_name`` instead, if there is one.
+    ``subset_of`` names the column of whose tasks this one has a part. With ``shows_deviation`` its
+    scores have the standard deviation over seeds in place of the interval.
     """
 
     name: str
@@ -67,6 +69,8 @@ class Environment:
     max_points: float | None = None
     label: str = ""
     display_name: str = ""
+    subset_of: str = ""
+    shows_deviation: bool = False
 
     @property
     def heading(self) -> str:
@@ -191,6 +195,7 @@ class Row:
         return next((score for score in self.scores if score.environment == environment), None)
 
 
+@added_from("evaluation_bands")
 @dataclass(frozen=True, slots=True)
 class Curve:
     """One row's training on one environment, a mean over ``seeds`` seeds.
@@ -207,6 +212,7 @@ class Curve:
     the steps, which began with ``model``; None without a language model. ``evaluation_start`` is
     what that model scored untrained under the evaluations' protocol; None if no row measured it.
     ``turn_limit`` is set where a training episode had fewer turns than an evaluated one.
+    ``evaluation_bands`` has the lowest and the highest seed of each evaluation.
     """
 
     row: str
@@ -226,6 +232,12 @@ class Curve:
     model: str | None = None
     start: float | None = None
     evaluation_start: float | None = None
+    evaluation_bands: tuple[tuple[float, float], ...] = ()
+
+    @property
+    def is_evaluated(self) -> bool:
+        """Whether its held-out results, with that of step 0, make a line."""
+        return len(self.evaluations) + (self.evaluation_start is not None) > 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -395,13 +407,15 @@ class PartRow:
     ahead_in: tuple[str, ...]
 
 
-@added_from("folded")
+@added_from("folded", "subsets")
 @dataclass(frozen=True, slots=True)
 class Part:
     """One of the tables that the matrix asks for, with its rows ranked on its columns alone.
 
     ``column_notes`` are by the columns' names. ``training``: it shows what each training took.
-    ``folded``: a page shows only its title at first.
+    ``folded``: a page shows only its title at first. ``subsets`` are further columns with a part of
+    the tasks, and ``subset_scores`` has (row's label, score) in them.
+    ``deviation``: it shows the standard deviation over seeds.
     """
 
     title: str
@@ -412,6 +426,9 @@ class Part:
     column_notes: tuple[tuple[str, str], ...] = ()
     training: bool = False
     folded: bool = False
+    subsets: tuple[Environment, ...] = ()
+    subset_scores: tuple[tuple[str, Score], ...] = ()
+    deviation: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -547,12 +564,19 @@ class Leaderboard:
     def select(self, part: Part) -> Leaderboard:
         """Return the leaderboard of one part alone; its findings name no other row or column."""
         rows = {row.label: row for row in self.rows}
-        columns = {column.name: column for column in self.environments}
+        columns = [
+            replace(column, shows_deviation=part.deviation)
+            for name in part.columns
+            for column in (*(c for c in part.subsets if c.subset_of == name), self.column(name))
+        ]
         places = {(row.label, name) for row in part.rows for name in part.columns}
         ranked = (
             replace(
                 rows[own.label],
-                scores=tuple(s for s in rows[own.label].scores if s.environment in part.columns),
+                scores=(
+                    *(s for s in rows[own.label].scores if s.environment in part.columns),
+                    *(score for label, score in part.subset_scores if label == own.label),
+                ),
                 unselected=tuple(n for n in rows[own.label].unselected if n in part.columns),
                 **{f.name: getattr(own, f.name) for f in fields(own)},
             )
@@ -570,7 +594,7 @@ class Leaderboard:
             self,
             title=part.title,
             question="",
-            environments=tuple(columns[name] for name in part.columns),
+            environments=tuple(columns),
             unselected=(),
             rows=tuple(ranked),
             shared=part.shared,

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+import statistics
+from collections.abc import Sequence
 
 from pz_bench import scores
 from pz_bench.report.content.board import Environment, FamilyMean, Macro, Row
@@ -68,6 +70,8 @@ def score_cell(row: Row, column: Environment, *, marks_training: bool = True) ->
             low, high = (points + most * (end - score.value) for end in ends)
             text += f" {interval_text(points, low, high)}"
         title = f"{percent(score.value)} % of {amount(most)} points"
+    if column.shows_deviation:
+        text, title = text.partition(" [")[0] + write_deviation(score.seed_values, column), text
     marks = (
         (NOT_RANKED, score.status == "unranked"),
         (TRAINED_ON, score.on_training_data and marks_training),
@@ -85,6 +89,14 @@ def write_share(column: Environment, share: float) -> str:
     if column.returns:
         return return_text(column.returns.to_return(share), column.returns)
     return points_text(share * (column.max_points or 100.0))
+
+
+def write_deviation(shares: Sequence[float], column: Environment | None = None) -> str:
+    """Return `` ± 3.6``: the seeds' sample standard deviation, in a column's unit or in percent."""
+    if len(shares) < 2:
+        return ""
+    deviation = statistics.stdev(shares)
+    return f" ± {write_gap(column, deviation).lstrip('+') if column else percent(deviation)}"
 
 
 def write_gap(column: Environment, share: float) -> str:

@@ -108,7 +108,7 @@ def learning_curve(
 def add_training_totals(
     score: Score, cells: Sequence[CellResult], training: Mapping[str, Training]
 ) -> Score:
-    """Return the score with the episodes and the sampled tokens of its scored seeds' training."""
+    """Return the score with the episodes, turns, tokens and retries of its seeds' training."""
     seeds = [
         count_episodes(cell.spec.algorithm, _settings(cell), steps)
         for cell in cells
@@ -118,11 +118,37 @@ def add_training_totals(
         return score
     episodes = np.mean([seed[-1][PLAYED] for seed in seeds])
     tokens = np.mean([sum(line.get("sampled_tokens", math.nan) for line in seed) for seed in seeds])
+    turns = np.mean(list(map(_count_turns, seeds)))
     return replace(
         score,
+        training_turns=None if np.isnan(turns) else rounded(float(turns)),
+        retries_per_loss=_find_retries_per_loss([line for seed in seeds for line in seed]),
+        learned_route=any(_settings(cell).get("return_to_states") for cell in cells),
         training_episodes=None if np.isnan(episodes) else rounded(float(episodes)),
         training_tokens=None if np.isnan(tokens) else rounded(float(tokens)),
     )
+
+
+def _count_turns(steps: Training) -> float:
+    """Return the turns of one training; NaN if not known. The searches log their total."""
+    if totals := [line["env_steps"] for line in steps if "env_steps" in line]:
+        return totals[-1]
+    episodes = np.diff([0.0, *(line[PLAYED] for line in steps)])
+    return math.fsum(
+        line.get("played_turns", line.get("turns", math.nan) * count)
+        for line, count in zip(steps, episodes, strict=True)
+    )
+
+
+def _find_retries_per_loss(steps: Training) -> float | None:
+    """Return the share of lost attempts that were retried; None for a method without retries."""
+    lost = retried = 0.0
+    for line in steps:
+        if "base_attempts" in line:  # up to 0.10.0, a step did not count its losses
+            losses = line.get("lost_attempts", line["base_attempts"] * (1 - line.get("success", 0)))
+            lost += losses
+            retried += line.get("retried_losses", min(line.get("retries", 0.0), losses))
+    return rounded(retried / lost) if lost else None
 
 
 def running_curve(spec: CellSpec, steps: Training) -> Curve | None:
@@ -319,7 +345,8 @@ def average_curves(
     if imitates:
         measure, values, means = "imitation", np.exp(-values), np.exp(-means)
     points = np.add.reduceat(values, starts, axis=1) / (ends - starts)
-    evaluations = _evaluations(trained, _EVALUATED.get(measure, ()))
+    evaluated = _evaluations(trained, _EVALUATED.get(measure, ()))
+    evaluations = tuple((step, rounded(sum(own) / len(own))) for step, own in evaluated)
     played, steps = by_seed(PLAYED), [line["step"] for line in trained[0][:length]]
     at = [step for step, _ in evaluations]
     return Curve(
@@ -334,6 +361,7 @@ def average_curves(
         low=tuple(map(rounded, points.min(axis=0))),
         high=tuple(map(rounded, points.max(axis=0))),
         evaluations=evaluations,
+        evaluation_bands=tuple((rounded(min(own)), rounded(max(own))) for _, own in evaluated),
         episodes=at_ends(PLAYED, cumulative=False),
         evaluation_episodes=()
         if played is None
@@ -354,12 +382,12 @@ def _fill_idle_steps(steps: Training) -> Training:
 
 def _evaluations(
     seeds: Sequence[Training], names: Sequence[str]
-) -> tuple[tuple[float, float], ...]:
-    """Return (step, mean over seeds) of the steps at which every seed was evaluated."""
+) -> list[tuple[float, list[float]]]:
+    """Return (step, each seed's result) of the steps at which every seed was evaluated."""
     evaluations = []
     for lines in zip(*seeds, strict=False):
         values = [next((line[name] for name in names if name in line), None) for line in lines]
         known = [value for value in values if value is not None and math.isfinite(value)]
         if len(known) == len(seeds):
-            evaluations.append((rounded(lines[0]["step"]), rounded(sum(known) / len(known))))
-    return tuple(evaluations)
+            evaluations.append((rounded(lines[0]["step"]), known))
+    return evaluations

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
+import numpy as np
+
 from pz_bench.report.content.board import MEAN, MOST_COLUMNS, Environment, Leaderboard, Part, Row
 from pz_bench.report.content.cell_warnings import NO_UPDATE
 from pz_bench.report.content.cells import (
@@ -16,14 +18,26 @@ from pz_bench.report.content.cells import (
     row_label,
     score_cell,
     unit_name,
+    write_deviation,
 )
+from pz_bench.report.content.means import family_weights
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.content.short_names import list_column_models, name_heading
 from pz_bench.report.prose.standings import describe_games, standing_table
 from pz_bench.scores import Score
 from pz_bench.scores.columns import dollars
 from pz_bench.scores.returns import is_users_game
-from pz_bench.texttable import ABSENT, Bar, Cell, Header, Table, count, label, percent
+from pz_bench.texttable import (
+    ABSENT,
+    Bar,
+    Cell,
+    Header,
+    Table,
+    count,
+    label,
+    number_range,
+    percent,
+)
 
 HIGHEST = "highest published"
 
@@ -102,7 +116,7 @@ def _part_sections(board: Leaderboard, *, folded: bool) -> list[Section]:
 
 
 def _details_section(board: Leaderboard) -> Section:
-    """Return a line for each score that has a success rate, a search or a cost beside it."""
+    """Return a line for each score that has a success rate, a search, retries or a cost."""
     with_training = {
         (row.label, name)
         for part in board.parts
@@ -111,13 +125,15 @@ def _details_section(board: Leaderboard) -> Section:
         for name in part.columns
     }
     lines = []
-    for column in () if board._has_standing else headline_columns(board):
+    for column in () if board._has_standing and not with_training else headline_columns(board):
         for row, score in board.results(column):
             details = ", ".join(_list_details(board, column, score))
             training = _describe_training(score) * ((row.label, column.name) in with_training)
             if score.episodes and (details or training):
-                lines.append((label(column.heading), *map(Cell, (row.name, details, training))))
-    heads = ("Environment", name_heading(board.rows), "Details", "Training")
+                value = score_cell(row, column).text.partition(" [")[0] * bool(with_training)
+                texts = (row.name, value, details, training)
+                lines.append((label(column.heading), *map(Cell, texts)))
+    heads = ("Environment", name_heading(board.rows), "Score", "Details", "Training")
     filled = [index for index in range(len(heads)) if any(line[index].text for line in lines)]
     table = Table(tuple(map(Header, heads)), tuple(lines)).select(filled)
     notes = [*explain_search(board, board.columns), *[TRAINING_NOTE] * bool(with_training)]
@@ -125,17 +141,30 @@ def _details_section(board: Leaderboard) -> Section:
 
 
 def explain_search(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]:
-    """Yield what the details of a search mean, where these columns have any."""
+    """Yield what the details of a search and of retries mean, where these columns have any."""
     shown = [score for column in columns for _, score in board.results(column)]
     if any(score.imagined_steps for score in shown):
         yield "Search steps: the world model's predictions in an episode."
     if any(score.searched is not None and not score.imagined_steps for score in shown):
         yield "Searched: moves that the search chose."
+    if any(score.improve is not None for score in shown):
+        yield "Improve ratio: retries in training that beat their first attempt, for any reason."
 
 
 def list_column_notes(board: Leaderboard, part: Part) -> list[str]:
-    """Return each column's note behind its heading."""
-    return [f"{board.short_names[name]}: {note}" for name, note in part.column_notes]
+    """Return each column's note behind its heading, and what subsets and deviations are."""
+    notes = [f"{board.short_names[name]}: {note}" for name, note in part.column_notes]
+    alone = board.select(part)
+    if part.deviation:
+        seeds = [len(score.seeds) for row in alone.rows for score in row.scores if score.seeds]
+        notes.append(f"Mean ± sample standard deviation over seeds. Seeds: {number_range(seeds)}.")
+    sizes = [
+        f"{column.heading} {number_range([score.tasks for _, score in alone.results(column)])}"
+        for column in part.subsets
+    ]
+    if sizes:
+        notes.append(f"Subsets of the same episodes, with their tasks: {', '.join(sizes)}.")
+    return notes
 
 
 def standing_sections(board: Leaderboard) -> list[Section]:
@@ -304,7 +333,8 @@ def headline_cell(
     place = (
         f"row={quote(row.label, errors='replace')}&column={quote(column.short, errors='replace')}"
     )
-    episodes = f"{quote(episodes_page(board))}#{place}" if board.origin else ""
+    episodes = f"{quote(episodes_page(board))}#{place}"
+    episodes = episodes if board.origin and not column.subset_of else ""
     return replace(cell, note=", ".join(filter(None, notes)), link=episodes)
 
 
@@ -315,6 +345,10 @@ def _list_details(board: Leaderboard, column: Environment, score: Score) -> Iter
         yield f"{score.imagined_steps:,.0f} search steps"
     elif score.searched is not None:
         yield f"{100 * score.searched:.0f} % searched"
+    if score.retries_per_loss is not None:
+        yield f"{score.retries_per_loss:.2f} retries per loss"
+    if score.improve is not None:
+        yield f"improve ratio {percent(score.improve)} %"
     if score.usd is not None:
         yield dollars(score.usd - (score.training_usd or 0.0))
     if score.training_usd is not None:
@@ -322,14 +356,13 @@ def _list_details(board: Leaderboard, column: Environment, score: Score) -> Iter
 
 
 def _describe_training(score: Score) -> str:
-    """Return ``320 episodes, 240k tokens, 95 CPU-s``, without what is zero or unknown."""
+    """Return ``320 episodes, 960 turns, 240k tokens, 95 CPU-s``, without what is 0 or unknown."""
     sizes = []
     if episodes := round(score.training_episodes or 0):
         sizes.append(f"{episodes:,} episode{'s' * (episodes != 1)}")
-    if tokens := score.training_tokens:
-        sizes.append(
-            f"{tokens / 1000:,.0f}k tokens" if tokens >= 10_000 else f"{tokens:,.0f} tokens"
-        )
+    for size, unit in ((score.training_turns, "turns"), (score.training_tokens, "tokens")):
+        if size:
+            sizes.append(f"{size / 1000:,.0f}k {unit}" if size >= 10_000 else f"{size:,.0f} {unit}")
     if seconds := score.training_cpu_seconds:
         sizes.append(f"{max(seconds, 1):,.0f} CPU-s")
     return ", ".join(sizes)
@@ -373,8 +406,19 @@ def _overall(board: Leaderboard) -> tuple[list[Header], list[list[Cell]]]:
     for row in board.rows:
         cell = mean_cell(row.shared_mean, strong=MEAN in row.ahead_in)
         members = [score for score in row.scores if score.environment in board.shared]
+        if row.shared_mean and board.column(board.shared[0]).shows_deviation:
+            text = percent(row.shared_mean.mean) + write_deviation(_mean_by_seed(board, members))
+            cell = replace(cell, text=text, title=cell.text)
         cells.append([replace(cell, note=_few_seeds(board, row, members) if cell.bar else "")])
     return [Header(text, f"Mean over the families of {names}", "score-macro", unit)], cells
+
+
+def _mean_by_seed(board: Leaderboard, members: Sequence[Score]) -> list[float]:
+    """Return each seed's macro mean over these scores; none unless all have the same seeds."""
+    if len({score.seeds for score in members}) > 1:
+        return []
+    weights = family_weights([board.column(score.environment) for score in members])
+    return list(map(float, np.dot(weights, [score.seed_values for score in members])))
 
 
 def _few_seeds(board: Leaderboard, row: Row, members: Sequence[Score]) -> str:

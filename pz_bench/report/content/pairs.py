@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pz_bench import scores
 from pz_bench.cell import CellSpec
+from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.report.content.board import Environment, Line, Remark, Row
 from pz_bench.report.content.means import finished, is_random
 from pz_bench.scores import Comparison, ComparisonKind
@@ -49,7 +50,8 @@ def name_baseline(spec: CellSpec, other: CellSpec) -> str:
 
 def starts_from(spec: CellSpec, other: CellSpec) -> bool:
     """Return whether ``other`` plays with the weights that the training of ``spec`` began with."""
-    start = "sft" if spec.sft else scores.STARTING_POINT
+    untrained = TEMPLATED if spec._trains_with_prompt else scores.STARTING_POINT
+    start = "sft" if spec.sft else untrained
     return spec.model is not None and (other.model, other.player) == (spec.model, start)
 
 

@@ -19,6 +19,7 @@ from pz_bench.report.content.board import (
 )
 from pz_bench.report.content.means import Listed
 from pz_bench.report.content.names import cells_by_row, find_rows
+from pz_bench.report.content.subsets import add_subsets
 from pz_bench.scores import rounded
 from pz_envs.errors import did_you_mean
 
@@ -30,21 +31,25 @@ def add_layout(
     published: Sequence[PublishedRow],
 ) -> Leaderboard:
     """Return the leaderboard with its parts and quoted figures, and warnings of unknown names."""
-    parts = (_rank_part(board, lines, table) for table in tables)
+    ranked = [(table, _rank_part(board, lines, table)) for table in tables]
+    parts = tuple(part for _, part in ranked if part)
+    subsets = {column.name: column for part in parts for column in part.subsets}
     quoted = (
-        _quote(column, row, value)
+        _quote(column, row, heading)
         for row in published
-        for heading, value in row.scores.items()
-        for column in board.environments
+        for heading in row.scores
+        for column in (*board.environments, *subsets.values())
         if column.is_named(heading)
     )
-    unknown = (Remark(text, ()) for text in _list_unknown(board, tables, published))
-    return replace(
-        board,
-        parts=tuple(filter(None, parts)),
-        quoted=tuple(quoted),
-        warnings=(*unknown, *board.warnings),
-    )
+    texts = list(_list_unknown(board, tables, () if board.standings else published))
+    texts += [
+        f"No task that was played matches `{glob}`, so the subset `{heading}` is left out."
+        for table, part in ranked
+        for heading, glob in table.subsets.items()
+        if part and all(column.label != heading for column in part.subsets)
+    ]
+    unknown = (Remark(text, ()) for text in texts)
+    return replace(board, parts=parts, quoted=tuple(quoted), warnings=(*unknown, *board.warnings))
 
 
 def add_display_names(
@@ -83,10 +88,12 @@ def add_display_names(
     )
 
 
-def _quote(column: Environment, row: PublishedRow, value: float) -> Published:
+def _quote(column: Environment, row: PublishedRow, heading: str) -> Published:
     """Return a figure in the column's unit as a published one."""
+    value, deviation = row.scores[heading], row.deviations.get(heading)
+    printed = f"{value:g}" if deviation is None else f"{value} ± {deviation}"
     share = None if column.returns else rounded(value / (column.max_points or 100.0))
-    return Published(column.name, row.system, share, f"{value:g}".replace("-", "−"), row.source)
+    return Published(column.name, row.system, share, printed.replace("-", "−"), row.source)
 
 
 def _list_unknown(
@@ -95,7 +102,8 @@ def _list_unknown(
     if board.unselected:  # only a part of the matrix has run
         return
     named = [("tables", name) for table in tables for name in (*table.columns, *table.column_notes)]
-    named += [("published", name) for row in published for name in row.scores]
+    subsets = {heading for table in tables for heading in table.subsets}
+    named += [("published", n) for row in published for n in row.scores if n not in subsets]
     for key, name in dict.fromkeys(named):
         if key == "tables" and ("*" in name or _find_columns(board.columns, name)):
             continue  # a glob may stand for optional columns
@@ -134,7 +142,7 @@ def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout
     shared = ranking.shared_environments(rows, columns)
     listed = Listed((*board.comparisons, *board.against_random))
     ranked = ranking.rank_rows(rows, lines, columns, shared, listed).rows
-    return Part(
+    part = Part(
         table.title,
         " ".join(table.note.split()),
         tuple(names),
@@ -143,7 +151,9 @@ def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout
         tuple((column.name, note) for column in columns if (note := _find_note(column, table))),
         table.training,
         table.folded,
+        deviation=table.deviation,
     )
+    return add_subsets(part, table.subsets, columns, ranked, lines)
 
 
 def _find_note(column: Environment, table: TableLayout) -> str:

@@ -154,35 +154,45 @@ def evaluation_panels(board: Leaderboard) -> list[canvas.Panel]:
 def evaluation_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:
     """Return a figure with a panel of the evaluations during training for each environment."""
     panels = [_evaluated(board, name) for name in environments]
-    figure, grid = canvas.line_sheet(
-        [[*(curve.row for curve in curves), *_starts(curves, evaluated=True)] for curves in panels]
-    )
+    figure, grid = canvas.line_sheet([[board.row_names[c.row] for c in own] for own in panels])
     for axes, curves in zip(grid, panels, strict=True):
         labels, scale = [curve.row for curve in curves], _scale(curves)
         styles, lines = canvas.line_styles(board, labels), []
+        # Steps are the usual axis, and a fair one where a step is as long in every row.
+        by_episodes = _by_episodes(curves) and len({c.episodes[0] / c.steps[0] for c in curves}) > 1
         for curve in curves:
-            steps, values = np.transpose(curve.evaluations)
-            at = curve.evaluation_episodes if _by_episodes(curves) else steps
-            lines += axes.plot(at, scale * values, marker="o", markersize=3, **styles[curve.row])
-        starts = _starts(curves, evaluated=True)
-        lines += _draw_levels(axes, [scale * level for level in starts.values()])
+            at, values, low, high = _list_evaluations(curve, by_episodes=by_episodes)
+            style = styles[curve.row]
+            lines += axes.plot(at, scale * values, marker="o", markersize=3, **style)
+            axes.fill_between(at, scale * low, scale * high, color=style["color"], alpha=0.13, lw=0)
         _finish(axes, board, curves, "evaluation")
-        canvas.legend(axes, lines, canvas.row_names(board, [*labels, *starts]))
+        axes.set_xlabel("training episodes" if by_episodes else "training steps")
+        canvas.legend(axes, lines, canvas.row_names(board, labels))
     return figure
 
 
+def _list_evaluations(curve: Curve, *, by_episodes: bool) -> stats.Floats:
+    """Return [4, N]: each evaluation's position, mean, lowest and highest seed, from step 0."""
+    steps, values = zip(*curve.evaluations, strict=True)
+    bands = curve.evaluation_bands or zip(values, values, strict=True)
+    at = curve.evaluation_episodes if by_episodes else steps
+    points = [(x, value, *band) for x, value, band in zip(at, values, bands, strict=True)]
+    start = curve.evaluation_start
+    return np.transpose(points if start is None else [(0.0, start, start, start), *points])
+
+
 def _evaluated(board: Leaderboard, environment: str) -> list[Curve]:
-    curves = [curve for curve in _curves(board, environment) if len(curve.evaluations) > 1]
+    curves = [curve for curve in _curves(board, environment) if curve.is_evaluated]
     controls = {row.label for row in board.rows if row.control}
     return [c for n, c in enumerate(curves) if n < canvas.MOST_ROWS or c.row in controls]
 
 
-def _starts(curves: Sequence[Curve], *, evaluated: bool = False) -> dict[str, float]:
+def _starts(curves: Sequence[Curve]) -> dict[str, float]:
     """Return legend -> level of each starting model, a mean over the rows that began with it."""
     levels: dict[str, list[float]] = {}
     for curve in curves:
-        if (level := curve.evaluation_start if evaluated else curve.start) is not None:
-            levels.setdefault(f"{curve.model} at the start", []).append(level)
+        if curve.start is not None:
+            levels.setdefault(f"{curve.model} at the start", []).append(curve.start)
     return {name: float(np.mean(levels[name])) for name in sorted(levels)}
 
 

@@ -94,7 +94,11 @@ def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: boo
     """
     if board.standings and board.standings.tables and not for_paper:
         return describe_measure(board.standings)
-    sentences = ["Intervals are 95 %.", *marks(board, columns, details=for_paper)]
+    has_intervals = not (columns and all(column.shows_deviation for column in columns))
+    sentences = [
+        *["Intervals are 95 %."] * has_intervals,
+        *marks(board, columns, details=for_paper),
+    ]
     names = {column.name for column in columns}
     if sources := dict.fromkeys(
         f.source.rstrip(".") for f in board.quoted if f.environment in names
@@ -126,6 +130,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     searched = {s.environment for s in shown if s.searched is not None and not s.imagined_steps}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
     remarks = (remark for remark in board.warnings if isinstance(remark, OtherDefaults))
+    routes = dict.fromkeys(board.short_names[s.environment] for s in shown if s.learned_route)
     tables = map(board.select, board.parts) if board.parts else [board]
     other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
     texts = (
@@ -137,6 +142,10 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
         ("No rank: the row lacks a column.", any(find_lacking(table.rows) for table in tables)),
         (f'"{NO_RESULT}" marks a score without episodes.', any(map(_has_no_result, shown))),
         (trained_on, is_trained_on),
+        *(
+            (f"In {name}, RL learns one route: the best that training found.", True)
+            for name in routes
+        ),
         (
             f"{CHANGED.capitalize()}: it did so while it was scored; its warning has the remedy.",
             any(score.agent_changed for score in shown),
@@ -402,6 +411,16 @@ def _cut_short(board: Leaderboard) -> list[str]:
             tail = f"; {more} more in the tables of the environments" if more > 0 else ""
             sentences.append(f"Cut short, {words}: {'; '.join(parts[:MOST_NAMES])}{tail}.")
     return sentences
+
+
+def evaluations_caption(board: Leaderboard) -> str:
+    """Return how to read the curves of the evaluations during training."""
+    sentences = ["Lines: held-out episodes during training, as a mean over seeds."]
+    if any(curve.evaluation_start is not None for curve in board.curves):
+        sentences.append("Step 0 is the untrained model's row, on the same tasks.")
+    if any(curve.seeds > 1 for curve in board.curves):
+        sentences.append("Bands: from the lowest to the highest seed.")
+    return " ".join(sentences)
 
 
 def curves_caption(board: Leaderboard) -> str:

@@ -45,9 +45,13 @@ def as_csv(board: Leaderboard) -> str:
 
     What has no number is empty. The macro mean's environment is ``macro mean``; it is over the
     whole suite, so a ranked row can be without one. Text that a spreadsheet would run as a formula
-    begins with an apostrophe. The scores in a published leaderboard come last, as ``Overall``.
+    begins with an apostrophe. The scores in a published leaderboard follow, as ``Overall``, and
+    then those of the tables' subsets.
     """
-    stand_ins = {column.name: column.stand_in for column in board.environments}
+    keys = board.column_keys
+    places = {column.name: (keys[column.name], column.stand_in) for column in board.environments}
+    for column in (column for part in board.parts for column in part.subsets):
+        places[column.name] = f"{keys[column.subset_of]}: {column.label}", column.stand_in
     lines: list[dict[str, Any]] = []
     for row in board.rows:
         head = _head_of(row)
@@ -58,20 +62,25 @@ def as_csv(board: Leaderboard) -> str:
             macro |= {"value": row.macro.mean, "low": row.macro.low, "high": row.macro.high}
             macro |= {"status": "ranked", "interval": "bootstrap"}
         lines.append(head | macro)
-        for score in row.scores:
-            line = asdict(score) | {"stand_in": stand_ins[score.environment]}
-            line["column"] = board.column_keys[score.environment]
-            line["seeds"] = " ".join(map(str, score.seeds))
-            line |= {name: "; ".join(line[name]) for name in ("changes", "doubts")}
-            for name in ("pass_at", "truncated"):
-                line[name] = " ".join(f"{key}:{share}" for key, share in line[name])
-            lines.append(head | line)
+        lines += [head | _write_score(score, *places[score.environment]) for score in row.scores]
     lines += _overall_lines(board)
+    heads = {row.label: _head_of(row) for row in board.rows}
+    subsets = {(label, s.environment): s for p in board.parts for label, s in p.subset_scores}
+    lines += [heads[row] | _write_score(s, *places[name]) for (row, name), s in subsets.items()]
     buffer = io.StringIO()
     writer = csv.DictWriter(buffer, _COLUMNS, lineterminator="\n")
     writer.writeheader()
     writer.writerows({column: _inert(value) for column, value in line.items()} for line in lines)
     return buffer.getvalue()
+
+
+def _write_score(score: Score, column: str, stand_in: str | None) -> dict[str, Any]:
+    line = asdict(score) | {"column": column, "stand_in": stand_in}
+    line |= {name: " ".join(map(str, line[name])) for name in ("seeds", "seed_values")}
+    line |= {name: "; ".join(line[name]) for name in ("changes", "doubts")}
+    for name in ("pass_at", "truncated"):
+        line[name] = " ".join(f"{key}:{share}" for key, share in line[name])
+    return line
 
 
 def _overall_lines(board: Leaderboard) -> Iterator[dict[str, Any]]:

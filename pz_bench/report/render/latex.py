@@ -140,9 +140,15 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
         parts += _floats(
             section.table, section.title, [section.note], f"{board.suite}-{section.anchor}"
         )
-    # TeX cannot name every file; the plot is beside the document all the same.
-    if (plot := f"{board.suite}-training.pdf") in pictures and re.fullmatch(r"[-\w.]+", plot, re.A):
-        parts.append(_figure(plot, f"Learning curves. {footnotes.curves_caption(board)}"))
+    captions = {
+        "evaluations": f"Held-out curves. {footnotes.evaluations_caption(board)}",
+        "training": f"Learning curves. {footnotes.curves_caption(board)}",
+    }
+    for name, caption in captions.items():
+        plot = f"{board.suite}-{name}.pdf"
+        # TeX cannot name every file; the plot is beside the document all the same.
+        if plot in pictures and re.fullmatch(r"[-\w.]+", plot, re.A):
+            parts.append(_figure(plot, caption))
     for end in reversed(range(1 + _MOST_FLOATS, len(parts), _MOST_FLOATS)):
         parts.insert(end, r"\clearpage")
     return "\n\n".join([*parts, r"\pzend"]) + "\n"

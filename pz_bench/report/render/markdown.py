@@ -27,6 +27,7 @@ _ESCAPED_INTERVAL = re.compile(r"\\\[([-+−\d.]+, [-+−\d.]+)\\\](?![(:])")
 _PLOTS = {
     "simulations": "Score by simulations",
     "training": "Learning curves",
+    "evaluations": "Held-out curves",
     "scores": "Scores with intervals",
     "cost": "Score by sampled tokens",
     "profiles": "Performance profiles",
@@ -45,7 +46,10 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     """
     columns = headline_columns(board)
     images = _images(pictures)
-    shown = 0 if board.standings else 1  # the plots have pz's own mean, not the leaderboard's
+    shown = images[:1]
+    if board.standings:  # the other plots have pz's own mean, not the leaderboard's
+        shown = _images([name for name in pictures if name.endswith("-evaluations.svg")])
+    folded = [image for image in images if image not in shown]
     first = list(_first_tables(board))
     shading = " Bars are shaded over the interval." * any("░" in part for part in first)
     lacks = "\n".join(
@@ -59,7 +63,7 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
         *first,
         _paragraph(footnotes.legend(board, columns) + shading),
         "" if are_lacks_folded(board) else lacks,
-        *images[:shown],
+        *shown,
     ]
     if departures := standings.list_departures(board):
         parts += ["## Departures from the original", _bullets(departures)]
@@ -71,14 +75,16 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     notes += _left_out(board)
     if any(name.endswith("-training.svg") for name in pictures):
         notes.append(f"Learning curves. {footnotes.curves_caption(board)}")
+    if any(name.endswith("-evaluations.svg") for name in pictures):
+        notes.append(f"Held-out curves. {footnotes.evaluations_caption(board)}")
     view = shlex.join(["pz-bench", "view", "ROW", "--suite", board.suite, "--failed"])
     failures = f"Why episodes failed: {_code(view)}" if board.origin else ""
     parts.append(_fold("Notes", [_bullets([*notes, *define_scores(board)]), failures]))
     if warnings.shown:
         parts.append(_fold(f"Warnings ({len(warnings.shown)})", [_bullets(warnings.shown)]))
     parts.append(_fold("Protocol", [escape(protocol.paragraph(board))]))
-    if images[shown:]:
-        parts.append(_fold("More plots", images[shown:]))
+    if folded:
+        parts.append(_fold("More plots", folded))
     for section in tables.short_sections(board):
         parts.append(_fold(section.title, [pipe_table(section.table), escape(section.note)]))
     command = shlex.join(["pz-bench", "report", "--suite", board.suite])
