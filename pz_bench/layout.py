@@ -9,6 +9,16 @@ import pydantic
 from pz_agents.config import Settings
 
 
+class Subset(Settings):
+    """A column with a part of another column's tasks."""
+
+    heading: str = pydantic.Field(min_length=1)
+    """Its heading, which `published` may use."""
+
+    tasks: str = pydantic.Field(min_length=1)
+    """A glob over the ids of its tasks."""
+
+
 class TableLayout(Settings):
     """One of the tables that open a page. It has its own ranks and its own mean."""
 
@@ -42,9 +52,8 @@ class TableLayout(Settings):
     folded: bool = False
     """The pages show only its title, until a reader opens it. The first table is always open."""
 
-    subsets: Mapping[str, str] = {}
-    """Further columns from the same episodes: a heading, and a glob over the ids of its tasks. They
-    are in no rank or mean."""
+    subsets: tuple[Subset, ...] = ()
+    """Further columns from the same episodes, such as task types. They are in no rank or mean."""
 
     deviation: bool = False
     """Show the mean ± the standard deviation over seeds, in place of the interval."""

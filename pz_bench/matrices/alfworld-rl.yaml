@@ -13,7 +13,8 @@ leaderboard:
   departures:
     - An evaluation plays each of the 140 seen games once. verl-agent draws 128 of them at random.
     - verl-agent takes 0.1 from the score of each turn with a malformed reply. pz takes 0.1 times the
-      share of such turns from the episode's last reward, so that any algorithm gets the penalty.
+      share of such turns from the episode's last reward, so that any algorithm gets the penalty. GiGPO's
+      returns discount it like any reward.
     - verl-agent takes a group's mean and deviation over its turns, so long episodes weigh more. pz
       takes them over episodes, and trains on no group whose advantages are all 0.
     - pz's GiGPO compares turns that began in the same state of the game. verl-agent compares those
@@ -44,12 +45,13 @@ tables:
     deviation: true
     training: true
     subsets:
-      Pick: "*pick_and_place_simple*"
-      Look: "*look_at_obj_in_light*"
-      Clean: "*pick_clean_then_place*"
-      Heat: "*pick_heat_then_place*"
-      Cool: "*pick_cool_then_place*"
-      Pick2: "*pick_two_obj_and_place*"
+      - {heading: Pick, tasks: "*pick_and_place_simple*"}
+      - {heading: Look, tasks: "*look_at_obj_in_light*"}
+      - {heading: Clean, tasks: "*pick_clean_then_place*"}
+      - {heading: Heat, tasks: "*pick_heat_then_place*"}
+      - {heading: Cool, tasks: "*pick_cool_then_place*"}
+      - {heading: Pick2, tasks: "*pick_two_obj_and_place*"}
+defaults: {max_invalid_streak: 1000, max_repeats: 1000, max_tokens: 100000000}
 rows:
   # `templated` is the untrained model, and step 0 of the curves.
   - algorithms: [grpo, gigpo, templated]
@@ -59,15 +61,11 @@ rows:
     env_kwargs: {verbatim: true}
     episodes: 140
     max_turns: 50
-    max_invalid_streak: 1000
-    max_repeats: 1000
-    max_tokens: 100000000
     agent_kwargs: {temperature: 0.4, max_new_tokens: 512}
     train:
       steps: 150
       groups_per_step: 16
       group_size: 8
-      temperature: 1.0
       max_new_tokens: 512
       env_reward: 10
       reward_function: pz_bench.protocol.rewards:penalize_malformed
@@ -118,11 +116,12 @@ adjust:
   - {algorithm: templated, label: "untrained · {model}"}
   - {model: "Qwen/*-1.5B*", train: {preset: 8x80gb-1.5b}}
   - {model: "Qwen/*-7B*", train: {preset: 8x80gb-7b}}
-  # The bundled model does not know this prompt. It only shows that everything runs.
+  # The bundled model only shows that everything runs. It knows no tags, so it is paid for commands.
   - model: mini
     seeds: [0, 1]
     episodes: 24
     max_turns: 3
     agent_kwargs: {max_new_tokens: 12}
+    protocol: {prompt: {well_formed: "{{ reply | trim in commands }}"}}
     train: {steps: 2, groups_per_step: 2, group_size: 4, max_new_tokens: 12, policy_update_steps: 1,
             eval_episodes: 8, eval_every: 1}

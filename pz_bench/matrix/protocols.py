@@ -127,7 +127,7 @@ def describe_leaderboard(matrix: Matrix) -> Reference | None:
                 f"{matrix.name}: two games are called `{game.name}`; give each a `column_label`"
             )
     known = {OVERALL, *(name for g in games.values() for name in (g.name, g.group, g.env))}
-    known.update(heading for table in matrix.tables for heading in table.subsets)
+    known.update(subset.heading for table in matrix.tables for subset in table.subsets)
     for row in matrix.published:
         for name in sorted(row.scores.keys() - known):
             raise ConfigError(

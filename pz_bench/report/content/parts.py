@@ -43,10 +43,10 @@ def add_layout(
     )
     texts = list(_list_unknown(board, tables, () if board.standings else published))
     texts += [
-        f"No task that was played matches `{glob}`, so the subset `{heading}` is left out."
+        f"No task that was played matches `{subset.tasks}`, so `{subset.heading}` is left out."
         for table, part in ranked
-        for heading, glob in table.subsets.items()
-        if part and all(column.label != heading for column in part.subsets)
+        for subset in table.subsets
+        if part and all(column.label != subset.heading for column in part.subsets)
     ]
     unknown = (Remark(text, ()) for text in texts)
     return replace(board, parts=parts, quoted=tuple(quoted), warnings=(*unknown, *board.warnings))
@@ -91,7 +91,8 @@ def add_display_names(
 def _quote(column: Environment, row: PublishedRow, heading: str) -> Published:
     """Return a figure in the column's unit as a published one."""
     value, deviation = row.scores[heading], row.deviations.get(heading)
-    printed = f"{value:g}" if deviation is None else f"{value} ± {deviation}"
+    printed = f"{value}" if column.subset_of or deviation is not None else f"{value:g}"
+    printed += "" if deviation is None else f" ± {deviation}"
     share = None if column.returns else rounded(value / (column.max_points or 100.0))
     return Published(column.name, row.system, share, printed.replace("-", "−"), row.source)
 
@@ -102,7 +103,7 @@ def _list_unknown(
     if board.unselected:  # only a part of the matrix has run
         return
     named = [("tables", name) for table in tables for name in (*table.columns, *table.column_notes)]
-    subsets = {heading for table in tables for heading in table.subsets}
+    subsets = {subset.heading for table in tables for subset in table.subsets}
     named += [("published", n) for row in published for n in row.scores if n not in subsets]
     for key, name in dict.fromkeys(named):
         if key == "tables" and ("*" in name or _find_columns(board.columns, name)):

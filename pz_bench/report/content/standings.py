@@ -49,6 +49,7 @@ def add_standings(
     others = [*published, *_list_anchors(reference.anchors)]
     tables: dict[tuple[str, ...], list[_Played]] = {}
     notes = []
+    other_measures: dict[str, list[str]] = {}
     for label, line in sorted(lines.items()):
         cells = [replace(c, episodes=episodes[c.id]) for column in line.values() for c in column]
         played = _read_row(label.removeprefix(f"{TEMPLATED} · "), cells, reference)
@@ -56,9 +57,7 @@ def add_standings(
         games = _find_comparable(finished, others, reference)
         if played.measure:
             changes = portable(listed(sorted(played.measure), "changes", 3))
-            notes.append(
-                f"{played.name}: games with {changes} are not compared, as that is another measure."
-            )
+            other_measures.setdefault(changes, []).append(played.name)
         if partial := dict.fromkeys(game.group for game in finished if game not in games):
             notes.append(
                 f"{played.name}: a part of {', '.join(partial)} was played, and is not compared, "
@@ -66,6 +65,11 @@ def add_standings(
             )
         if games:
             tables.setdefault(tuple(game.name for game in games), []).append(played)
+    notes[:0] = [
+        f"{listed(names, 'rows')}: games with {changes} are not compared, as that is another "
+        "measure."
+        for changes, names in other_measures.items()
+    ]
     fullest_first = sorted(tables, key=lambda names: (-len(names), names))
     placed = tuple(_place(names, tables[names], others, reference) for names in fullest_first)
     standings = Standings(

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from pz_bench import scores
+from pz_bench.layout import Subset
 from pz_bench.report.content.board import Environment, Line, Part, Row
 from pz_bench.scores import Score
 from pz_bench.scores.instances import task_of
@@ -19,15 +20,16 @@ from pz_envs import catalog
 
 def add_subsets(
     part: Part,
-    globs: Mapping[str, str],
+    layouts: Sequence[Subset],
     columns: Sequence[Environment],
     rows: Sequence[Row],
     lines: Mapping[str, Line],
 ) -> Part:
-    """Return a table with a subset for each heading and column in which its glob finds a task."""
+    """Return a table with these subsets of each column, as far as any of their tasks was played."""
     subsets, subset_scores = [], []
     for column in columns:
-        for heading, glob in globs.items():
+        for layout in layouts:
+            heading = layout.heading
             subset = replace(
                 column,
                 name=f"{column.name}: {heading}",
@@ -40,7 +42,7 @@ def add_subsets(
                 (row.label, _score(cells, subset, whole))
                 for row in rows
                 if (whole := row.score(column.name))
-                if (cells := _select_episodes(lines[row.label][column.name], glob))
+                if (cells := _select_episodes(lines[row.label][column.name], layout.tasks))
             ]
             subsets += [subset] if scored else []
             subset_scores += scored

@@ -50,7 +50,10 @@ def render_terminal(board: Leaderboard, *, details: bool = False) -> RenderableT
     """
     standings = list(_standings(board))
     if standings and not details:
-        return Group(*standings)
+        has_subsets = any(part.subsets for part in board.parts)
+        return Group(
+            *(_first_tables(replace(board, question="")) if has_subsets else ()), *standings
+        )
     if not details:
         return Group(*_first_tables(board), _Answer(board))
     lines = (Text(printable(text), style=style) for text, style in _details(board))
@@ -175,6 +178,8 @@ class _Headline:
         is_cut = len(self.columns) < len(board.columns)
         shown = f"{len(self.columns)} of {len(board.columns)} environments; " * is_cut
         with_intervals = f"{board.title} ({shown}with 95 % intervals)"
+        if all(column.shows_deviation for column in self.columns):
+            with_intervals = board.title
         bare = f"{board.title} ({shown}the page has the intervals)"
         for title, table in ((with_intervals, full), (bare, _without_intervals(full))):
             forms = [fit_table("", table, always=3), fit_table("", turn(table), always=2)]
