@@ -41,7 +41,11 @@ def record_of(spec: CellSpec, source: Path | None = None) -> PlayRecord:
     """
     if spec.model is not None and spec.is_trained:
         stored = None if source is None else read_run_settings(source / store.TRAIN)
-        return record_of_settings(stored or training_settings(spec).resolved())
+        record = record_of_settings(stored or training_settings(spec).resolved())
+        if source is None:
+            return record
+        policy = read_play_record(str(store.policy_folder(source, best=spec.best)))
+        return record.model_copy(update={"stop_scores": policy.stop_scores})
     if spec.run_method and spec.model is None:
         return PlayRecord(environments=read_run_record(spec.algorithm).environments)
     follows = spec.algorithm in _PROMPTED or spec.run_method or plays_trained_in_program(spec)
