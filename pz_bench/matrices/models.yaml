@@ -54,7 +54,6 @@ tables:
     note: >-
       A run chooses its agent on training tasks. Here its taught model and its teacher also play
       alone. The random weights are those of a 135M network, taught for two steps.
-      PriorZero's rate at 360M is that of 135M, and not the preset's.
 seeds: [51, 52, 53]
 controls: [priorzero · no model, priorzero · random weights, taught model · 135M, teacher · 135M,
            taught model · 360M, teacher · 360M, taught model · random weights, "SmolLM2's teacher"]

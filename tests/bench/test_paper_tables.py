@@ -6,6 +6,7 @@ import json
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -243,3 +244,11 @@ def test_bundled_model_trains_and_gets_its_page(tmp_path, monkeypatch):
         assert "GiGPO, Qwen2.5-1.5B" in pages[page]
         assert "85.3" in pages[page]
     assert "weight decay" in pages[".md"]
+
+
+@pytest.mark.slow
+def test_rehearsal_plays_a_programs_own_agent(capsys, tmp_path):
+    example = Path(__file__).parents[2] / "examples" / "self_distill.py"
+    words = f"plan --matrix alfworld-rl --model mini --rehearse -a {example}:SELF_DISTILL --seeds 0"
+    main([*words.split(), "--runs", str(tmp_path), "--set", "leaderboard.stand_ins=true"])
+    assert "rehearsed" in capsys.readouterr().out
