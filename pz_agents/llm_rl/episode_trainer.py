@@ -97,6 +97,8 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
             given["lora_rank"] = adapter_setting(peft_config)
         values = settings_from_arguments(args, given)  # TRL's defaults, not presets
         chosen = parse_run_settings(values, "EpisodeTrainer")
+        if chosen.backend != "pz":
+            raise ConfigError("EpisodeTrainer has pz's learner; for `backend`, use pz_agents.train")
         check(chosen, plays=chosen.runtime == "local")
         self._load(chosen, Path(args.output_dir), args, callbacks)
         self._translations = chosen, translate_as_before(chosen, args, given)

@@ -20,7 +20,8 @@ rows:
     train: &sums {steps: 30, groups_per_step: 16, group_size: 8, max_turns: 1, max_new_tokens: 20,
                   learning_rate: 6.0e-4}
   - {<<: *math, label: "{algorithm}, trl", train: {<<: *sums, backend: trl}}
-  # Commands are chosen token by token: `choose: whole` would not use TRL's forward pass.
+  # As in `study`. With `choose: whole`, TRL's model reads commands through pz's trie; the Math rows
+  # use TRL's own forward pass.
   - &alfworld
     label: "{algorithm}, pz"
     column_label: ALFWorld
@@ -30,9 +31,9 @@ rows:
     episodes: all
     max_turns: 20
     max_repeats: 20
-    agent_kwargs: {choose: true, temperature: 0.0, max_new_tokens: 24}
-    train: &house {choose: true, steps: 16, groups_per_step: 5, group_size: 4, max_turns: 20,
-                   max_new_tokens: 24, learning_rate: 2.5e-4}
+    agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
+    train: &house {choose: whole, steps: 16, groups_per_step: 5, group_size: 4, max_turns: 20,
+                   max_new_tokens: 16, learning_rate: 2.5e-4}
   - {<<: *alfworld, label: "{algorithm}, trl", train: {<<: *house, backend: trl}}
   # The initial models play greedily, so one seed says all.
   - <<: [&untrained {label: zeroshot, algorithms: [zeroshot], seeds: [0], train: {}}, *math]

@@ -52,6 +52,8 @@ def _list_problems(settings: TrainSettings) -> Iterator[str]:
         yield "`engines` without `colocate_all` (each rank has its own)"
     if settings.workers not in (0, ranks or settings.engines):
         yield "`workers` (each of the `learner_ranks` plays, and nothing else does)"
+    for kind in sorted(settings.resources.keys() - {"rank"}):
+        yield f"`resources.{kind}` (there are only ranks)"
     if settings.weights != "group":
         yield "`weights` (TRL hands them over within a process)"
     if settings.choose == "whole" and settings.sharded:

@@ -57,6 +57,7 @@ def distance(policy, other):
         ({"offload": True}, "`offload`"),
         ({"engines": 2}, "`engines` without `colocate_all`"),
         ({"workers": 3, "learner_ranks": 2}, "`workers`"),
+        ({"resources": {"worker": {"cpus": 2}}}, "`resources.worker`"),
         ({"weights": "files"}, "`weights`"),
         ({"choose": "whole", "learner_ranks": 2}, "`choose=whole`"),
         ({"trl": {"deepspeed": "zero3.json"}}, "`trl.deepspeed`"),
@@ -120,6 +121,7 @@ def test_run_has_the_metrics_weights_and_verdict_of_pzs(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.sweep_all_but("whole")
 @pytest.mark.parametrize("changes", [{}, {"lora_rank": 4}], ids=["whole", "lora"])
 def test_killed_run_resumes_to_the_same_weights(tmp_path, changes):
     straight = train(tmp_path / "straight", eval_episodes=6, **changes)
@@ -208,6 +210,37 @@ def test_trls_arguments_reach_its_optimizer(tmp_path, watch_models):
     train(tmp_path, steps=1, trl={"adam_beta2": 0.9, "weight_decay": 0.1})
     assert (seen[0]["betas"], seen[0]["weight_decay"]) == ((0.9, 0.9), 0.1)
     assert json.loads((tmp_path / "config.json").read_text())["trl"]["adam_beta2"] == 0.9
+
+
+@pytest.mark.slow
+def test_trl_script_refuses_the_backend(tmp_path):
+    from trl import GRPOConfig
+
+    from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
+
+    arguments = GRPOConfig(str(tmp_path), max_steps=1, use_cpu=True, bf16=False)
+    with pytest.raises(ConfigError, match="for `backend`"):
+        EpisodeTrainer("tiny", arguments, env=RUN["env"], backend="trl")
+
+
+@pytest.mark.slow
+@pytest.mark.sweep
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"algorithm": "sft", "options": {}, "env": "pz/NumberLine-v0"},
+        {"choose": "whole"},
+        {"env": "cave:Cave", "return_to_states": True, "choose": True, "max_new_tokens": 16},
+    ],
+    ids=["sft", "whole", "returns"],
+)
+def test_first_step_is_that_of_pzs_learner(tmp_path, changes):
+    for backend in ("pz", "trl"):
+        train(tmp_path / backend, backend=backend, steps=2, **changes)
+    ours, theirs = (read_metrics(tmp_path / name / "metrics.jsonl") for name in ("pz", "trl"))
+    assert max(line["grad_norm"] for line in theirs) > 0
+    for name in ("played_turns", "loss", "grad_norm"):
+        assert theirs[0][name] == pytest.approx(ours[0][name], rel=1e-4, abs=1e-6)
 
 
 @pytest.mark.slow
