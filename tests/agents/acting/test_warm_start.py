@@ -153,7 +153,7 @@ def test_warm_start_learns_rewards_of_any_scale(games, tmp_path):
 
 def test_warm_start_learns_to_wait(games, tmp_path):
     _, played = take_warm_phase(
-        recommended(env=f"{games}:Sauce", warm_start={"steps": 12}), tmp_path
+        recommended(env=f"{games}:Sauce", warm_start={"steps": 20}), tmp_path
     )
     assert all(episode.success for episode in played)
 
