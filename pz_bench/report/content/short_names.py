@@ -47,7 +47,7 @@ def list_column_models(rows: Sequence[Row], column: str) -> list[str]:
     models = set()
     for row in rows:
         by_column = dict(row.models)
-        if model := by_column.get(column):
+        if (model := by_column.get(column)) and not (row.control and model.startswith("scripted:")):
             is_named = any(model in other.label for other in rows)
             is_shared = 2 * uses[model] > len(players) and has_one_model
             if len(set(by_column.values())) > 1 or (is_shared and not is_named):
