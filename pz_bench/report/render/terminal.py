@@ -188,12 +188,17 @@ class _Headline:
                     yield from (Text(printable(title), style="italic"), form)
                     return
         if not self.details:
-            unranked = _without_intervals(full.select(range(1, len(full.headers))))
-            form = fit_table("", unranked, always=len(unranked.headers))
-            if form.fits(console, options.max_width):
-                title = f"{board.title} ({shown}the page has the ranks and intervals)"
-                yield from (Text(printable(title), style="italic"), form)
-                return
+            scores = range(len(full.headers) - len(self.columns), len(full.headers))
+            narrower = {
+                "the ranks and intervals": range(1, len(full.headers)),
+                "the ranks, means and intervals": (1, *scores),
+            }
+            for left_out, kept in narrower.items():
+                form = fit_table("", _without_intervals(full.select(kept)), always=len(kept))
+                if form.fits(console, options.max_width):
+                    title = f"{board.title} ({shown}the page has {left_out})"
+                    yield from (Text(printable(title), style="italic"), form)
+                    return
         yield Text(printable(with_intervals), style="italic")
         columns: list[int] = []
         for column in range(2, len(full.headers)):
