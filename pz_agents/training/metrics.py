@@ -195,7 +195,8 @@ _EVALUATION = (
     "world model alone {evaluator_step/wm_reward_mean:.2f}",
     "language model alone {evaluator_step/llm_reward_mean:.2f}",
 )
-_MAX_AGENT_METRICS = 3
+_OF_USER = ("agent/", "state/")
+_MAX_USER_METRICS = 3
 _OF_THE_EXPERT = ("reward", "success", "usable_groups")
 _CUT = ("cut_replies", "collector_iter/llm_cut_mean", "train/llm_cut")
 """Shares of replies that ended at their greatest length: in play, in the search, in rollouts."""
@@ -226,8 +227,8 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
     is_same = shown.get("eval_reward") == shown.get("eval_success")
     reward = () if is_same else ("eval reward {eval_reward:.3f}",)
     parts = _fill((*line, *unless_zero, *_END, *reward), shown)
-    of_agent = [name for name in metrics if name.startswith("agent/") and metrics[name] is not None]
-    parts += [f"{name} {metrics[name]:.4g}" for name in of_agent[:_MAX_AGENT_METRICS]]
+    of_user = [name for name in metrics if name.startswith(_OF_USER) and metrics[name] is not None]
+    parts += [f"{name} {metrics[name]:.4g}" for name in of_user[:_MAX_USER_METRICS]]
     return " ".join((*parts, *_by_environment(metrics)))
 
 
@@ -235,7 +236,7 @@ def _by_environment(metrics: Mapping[str, float]) -> Iterator[str]:
     """Yield each environment's success, and a reward that differs, in a run with several."""
     for name, reward in metrics.items():
         env, _, figure = name.partition("/")
-        if figure == "reward" and env != "agent":
+        if figure == "reward" and not name.startswith(_OF_USER):
             value = reward if "env_reward" in metrics else metrics.get(f"{env}/success", reward)
             more = f" (reward {reward:.3f})" if value != reward else ""
             yield f"| {env.replace('eval_', 'eval ', 1)} {value:.3f}{more}"
