@@ -2,8 +2,8 @@
 
 The step's first group starts at the game's start. The best route so far, shortened, joins it as an
 episode of the kind ``replay``. Each other group starts in a state of the archive, and earns a bonus
-for novelty. In a run's last steps those groups start on the best route instead, and its rest joins
-them: that is the backward algorithm (Salimans and Chen, 2018), with a random start.
+for novelty. In a run's last steps those groups practise instead: they start at the game's start,
+their episodes end where they leave the best route, and that route joins each of them.
 
 The model samples every turn but those of a replay. Episodes keep the game's rewards. The bonus is
 only a note, which ``add_bonuses`` pays out for the credit rule.
@@ -31,7 +31,7 @@ from pz_envs.textenv import Info, TextEnv
 PATIENCE = 12
 """An episode ends so many turns after its last gain. Tuned on Zork I and Detective, as the next."""
 
-PRACTICE_SHARE = 0.25
+PRACTICE_SHARE = 1 / 3
 """The share of a run's last steps in which no group explores."""
 
 _BONUS, _SCOUT_TURNS = "bonus", "scout_turns"
@@ -46,12 +46,14 @@ class _Watch:
         turns: what the route to that start has left of the turn limit.
         patience: turns after a gain.
         goal: the best route's score, for an episode that is to learn that route; else None.
+        states: of each turn of a route that the episode must keep to; else empty.
     """
 
     score: float
     turns: int
     patience: int = PATIENCE
     goal: float | None = None
+    states: Sequence[int | None] = ()
 
     def note(
         self, env: TextEnv, reply: str, result: tuple[str, float, bool, bool, Info]
@@ -67,15 +69,21 @@ class _Watch:
         scores = [self.score, *(step.score for step in steps)]
         is_stalled = len(steps) - scores.index(max(scores)) >= self.patience
         is_done = self.goal is not None and scores[-1] >= self.goal
-        return "stopped" if is_stalled or is_done else ""
+        return "stopped" if is_stalled or is_done or self._has_left_route(steps) else ""
+
+    def _has_left_route(self, steps: Sequence[Step]) -> bool:
+        if not self.states:
+            return False
+        state = Cell(*steps[-1].notes[REACHED]).state
+        return len(steps) >= len(self.states) or state != self.states[len(steps) - 1]
 
 
 class _Start(NamedTuple):
-    """Where a group begins. ``rest`` is the best route from there on, if that is to be replayed."""
+    """Where a group begins. ``route`` is the best one, if it is to be replayed in the group."""
 
     position: Position
     watch: _Watch
-    rest: Sequence[str] = ()
+    route: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,10 +111,10 @@ class _ReturningContext(RolloutContext):
         episode = _add_note(episode, START, list(position.cell))
         if watch.goal is not None:
             return episode
-        bonuses = self.archive.list_bonuses(list_cells(episode))
+        bonuses = iter(self.archive.list_bonuses(list_cells(episode)))
         steps = [
-            replace(step, notes={**step.notes, _BONUS: bonus})
-            for step, bonus in itertools.zip_longest(episode.steps, bonuses, fillvalue=0.0)
+            replace(step, notes={**step.notes, _BONUS: next(bonuses, 0.0)})
+            for step in episode.steps
         ]
         return replace(episode, steps=tuple(steps))
 
@@ -145,7 +153,7 @@ def play_returning(
         archive: it is only read.
         scout: reaches the states.
         first_group: the id of the step's first group, which may be another worker's.
-        is_practice: start the other groups on the best route.
+        is_practice: the other groups practise the best route, and do not explore.
     """
     assert isinstance(context.agent, ZeroShot)
     limit = context.limits.turns
@@ -165,7 +173,7 @@ def play_returning(
     returning = _ReturningContext(**values, archive=archive, opening=opening, starts=starts)
     played = list(program(returning, tasks))
 
-    routes = {group: start.rest for group, start in starts.items() if start.rest}
+    routes = {group: start.route for group, start in starts.items() if start.route}
     attempt = 4 * context.group_size  # above those of R3L's further episodes
     specs = [
         replace(task.spec(attempt), key=f"{task.group_id}/{REPLAY}", kind=REPLAY)
@@ -191,12 +199,13 @@ def _start_on_route(
         return None
     if is_first and not archive.is_shortened:
         path = scout.shorten(path, PATIENCE)
-    goal = path[-1].cell
-    turn = 0 if is_first else int(generator(task.env_seed, "return").integers(len(goal.route)))
-    scores = (position.cell.score for position in path[turn:])
+    first, *later = (position.cell for position in path)
+    scores = (cell.score for cell in (first, *later))
     longest_wait = max(len(list(turns)) for _, turns in itertools.groupby(scores))
-    watch = _Watch(path[turn].cell.score, limit - turn, max(PATIENCE, longest_wait), goal.score)
-    return _Start(path[turn], watch, goal.route[turn:])
+    watch = _Watch(first.score, limit, max(PATIENCE, longest_wait), later[-1].score)
+    if not is_first:  # the turns after a mistake would only blur its blame
+        watch = replace(watch, states=[cell.state for cell in later])
+    return _Start(path[0], watch, later[-1].route)
 
 
 def _follow(scout: Scout, task: Task, cell: Cell, skipped: int = 0) -> list[Position]:

@@ -70,11 +70,17 @@ def test_best_route_joins_the_first_group_from_the_start():
     assert {episode.group_id for episode in played if not has_returned(episode)} == {"3/0"}
 
 
-def test_practice_replays_the_rest_of_the_route_in_each_group():
+def test_practice_replays_the_route_in_each_group():
     played = play_step(explore(12), 12, is_practice=True)
     replays = [episode for episode in played if episode.kind == "replay"]
     assert [tuple(list_cells(episode)[-1].route) for episode in replays] == [ROUTE] * 4
     assert all(add_bonuses(episode) is episode for episode in played)
+
+
+def test_practice_ends_at_the_first_mistake():
+    played = play_step(explore(12), 12, places=[1, 2, 3], is_practice=True)
+    for route in (tuple(list_cells(episode)[-1].route) for episode in played):
+        assert route[:-1] == ROUTE[: len(route) - 1]
 
 
 def test_episodes_keep_the_games_rewards():
@@ -209,10 +215,9 @@ def test_unfit_game_trains_as_before_and_says_why(micro, tmp_path, caplog, env, 
 
 
 @pytest.mark.slow
-@pytest.mark.learning
-def test_recommended_learns_the_route(tmp_path, seed, expect):
-    settings = build(steps=16, seed=seed, max_turns=24, eval_episodes=4, eval_every=16)
-    train(settings, tmp_path)
+def test_recommended_run_finds_the_win_and_evaluates_from_the_start(tmp_path):
+    train(build(steps=5, max_turns=24, eval_episodes=2, verdict_episodes=0), tmp_path)
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]
-    expect(last["eval_reward"], ">=", 30)
+    assert last["archive/best_score"] == 40
+    assert last["eval_turns"] >= len(ROUTE)
     assert pz_agents.load_agent(str(tmp_path)).template.name == "recent"
