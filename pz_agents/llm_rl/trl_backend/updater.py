@@ -14,13 +14,15 @@ from typing import Any
 
 import numpy as np
 import torch
-import torch.distributed.checkpoint as dcp
 from numpy.typing import NDArray
 from torch import Tensor
+from torch.distributed.checkpoint.filesystem import FileSystemReader
 from torch.distributed.checkpoint.state_dict import (
     get_optimizer_state_dict,
     set_optimizer_state_dict,
 )
+from torch.distributed.checkpoint.state_dict_loader import load
+from torch.distributed.checkpoint.state_dict_saver import save
 from torch.distributed.fsdp import FSDPModule
 from torch.nn.functional import pad
 from torch.nn.parallel import DistributedDataParallel
@@ -192,14 +194,14 @@ class TrlUpdater(RunUpdater):
     def write_state(self, folder: Path) -> None:
         """Write this process's part of the trained weights and of the optimizer's state."""
         with _allow_one_process():
-            dcp.save(self._saved_state(bool(self.optimizer.state)), checkpoint_id=folder)
+            save(self._saved_state(bool(self.optimizer.state)), checkpoint_id=folder)
 
     def read_state(self, folder: Path) -> None:
         """Read this process's part of what any number of ranks wrote."""
-        names = dcp.FileSystemReader(folder).read_metadata().state_dict_metadata
+        names = FileSystemReader(folder).read_metadata().state_dict_metadata
         state = self._saved_state(any(name.startswith("optimizer.") for name in names))
         with _allow_one_process():
-            dcp.load(state, checkpoint_id=folder)
+            load(state, checkpoint_id=folder)
         if "optimizer" in state:
             set_optimizer_state_dict(self.module, self.optimizer, state["optimizer"])
 
