@@ -194,6 +194,8 @@ def redirect_play(context: RolloutContext, play: Play) -> RolloutContext:
         def play(
             self, specs: Iterable[EpisodeSpec], agent: Agent | None = None
         ) -> Iterator[Trajectory]:
+            if agent is None and self.agent is not context.agent:  # the program has replaced it
+                agent = self.agent
             return iter(play(list(specs), agent))
 
     return Redirected(**{field.name: getattr(context, field.name) for field in fields(context)})
