@@ -120,7 +120,7 @@ adjust:
   - model: mini
     seeds: [0, 1]
     episodes: 24
-    max_turns: 3
+    max_turns: 10 # more than an expert's prefix takes
     agent_kwargs: {max_new_tokens: 12}
     protocol: {prompt: {well_formed: "{{ reply | trim in commands }}"}}
     train: {steps: 2, groups_per_step: 2, group_size: 4, max_new_tokens: 12, policy_update_steps: 1,

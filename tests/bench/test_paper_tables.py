@@ -231,7 +231,7 @@ def test_quoted_turn_has_the_models_prompt():
 def test_bundled_model_trains_and_gets_its_page(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PZ_OFFLINE", "1")
-    words = "run --matrix alfworld-rl --model mini -a grpo --seeds 0 -j 1 -n 8"
+    words = "run --matrix alfworld-rl --model mini -a grpo --seeds 0 -j 1 -n 8 --set max_turns=3"
     assert main([*words.split(), "--set", "leaderboard.stand_ins=true"]) == 0
     trained, _ = store.load_suite(tmp_path / "runs", "alfworld-rl")
     assert trained.train_metrics["steps"] == 2
