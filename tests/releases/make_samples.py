@@ -36,6 +36,16 @@ class Counter:
     def save(self, folder): (folder / "seen").write_text(str(self.seen))
     def load(self, folder): self.seen = int((folder / "seen").read_text())
 """
+STATEFUL = """
+from counter import Counter
+from pz_agents.algorithms import grpo
+from pz_agents.prompting import ZeroShot
+
+class Counting(ZeroShot, Counter):
+    def __init__(self, model, **options): super().__init__(model, **options)
+
+MINE = grpo.GRPO._replace(state=Counter)
+"""
 MATRIX = """
 name: mine
 defaults: {episodes: 3, max_turns: 4}
@@ -138,6 +148,10 @@ def write_runs(release):
             key: RECOMMENDED[key] for key in RECOMMENDED if key not in ("network", "max_updates")
         }
         runs["warm-text"] |= {"episodes_per_step": 5, "width": 8, "layers": 1, "updates": 2}
+    if FORMAT_VERSION >= 11:
+        Path("stateful.py").write_text(STATEFUL)
+        runs["state"] = runs["grpo"] | {"algorithm": "stateful:MINE", "agent": "stateful:Counting"}
+        sys.path.insert(0, "")
     for name, values in runs.items():
         shutil.rmtree(name, ignore_errors=True)
         train(settings_of(values, name), Path(name))

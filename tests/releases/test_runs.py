@@ -41,11 +41,11 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    *itertools.product(
-        ("format-6", "format-7", "format-8", "format-9", "format-10"), ["exploring"]
-    ),
+    *itertools.product([f"format-{number}" for number in range(6, 12)], ["exploring"]),
     ("format-8", "recommended"),
-    *itertools.product(["format-9", "format-10"], ["recommended", "warm-latent", "warm-text"]),
+    *itertools.product(
+        ["format-9", "format-10", "format-11"], ["recommended", "warm-latent", "warm-text"]
+    ),
 ]
 LAST = Path("checkpoints/step_000002")
 
@@ -114,11 +114,21 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
     assert type(settings)(**states[-2]).resolved() == settings.resolved()
 
 
-@pytest.mark.parametrize("release", ["format-7", "format-8", "format-9", "format-10"])
+@pytest.mark.parametrize("release", [f"format-{number}" for number in range(7, 12)])
 def test_a_stored_learning_agent_goes_on_with_what_it_saved(unpack, release):
     run = unpack(release, "learn")
     policy = train(longer(run), run, resume="must")
     assert (policy / "agent" / "seen").read_text() == "9"
+
+
+@pytest.mark.slow
+def test_stored_state_and_memory_go_on(unpack, monkeypatch):
+    run = unpack("format-11", "state")
+    monkeypatch.syspath_prepend(Path.cwd())
+    policy = train(longer(run), run, resume="must")
+    episodes = sum(int(line["episodes"]) for line in read_metrics(run / "metrics.jsonl"))
+    assert (checkpoint.newest(run / "checkpoints") / "state/seen").read_text() == str(episodes)
+    assert (policy / "agent_memory/Counting/seen").read_text() == str(episodes)
 
 
 @pytest.mark.parametrize("resume", ["auto", "never"])

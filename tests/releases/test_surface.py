@@ -27,7 +27,10 @@ from pz_agents.training.run import settings_of
 from pz_bench.matrix import Matrix, load_matrix, matrix_names
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("85e0d64", "bd5dc47", "707f390", "0f67a45", "3782d69", "b5bc97b", "94474ac", "a0b887b")
+RELEASES = (
+    *("85e0d64", "bd5dc47", "707f390", "0f67a45", "3782d69", "b5bc97b", "94474ac", "a0b887b"),
+    *("4be7ee3", "31d9026", "bbebc5a"),
+)
 PACKAGES = ("pz_envs", "pz_agents", "pz_bench")
 TRANSLATED = {
     *("Board", "DataFile", "Family", "Game", "OpenAIModel", "Runtime.reserve", "Score", "Template"),
@@ -186,7 +189,9 @@ def test_every_setting_is_taken(release, tmp_path):
 def test_every_preset_matrix_agent_and_kind_of_model_is_known(release):
     for key in offered(release, "preset"):
         group, _, name = key.partition(":")
-        assert name == "auto" or preset_names(name, "" if group == "common" else group)
+        assert name in ("auto", "recommended") or preset_names(
+            name, "" if group == "common" else group
+        )
     assert [key for key in offered(release, "matrix") if not has_field(Matrix, key)] == []
     assert offered(release, "matrix-name").keys() <= set(matrix_names())
     for name, detail in offered(release, "agent").items():
