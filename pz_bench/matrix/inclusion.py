@@ -11,7 +11,8 @@ def include_matrix(matrix: Matrix, other: Matrix) -> Matrix:
 
     Those rows come last, as stored cells are found by their row's number.
     """
-    included = (row.model_copy(update={"included": True}) for row in other.rows)
+    marks = {"included": True, "takes_defaults": False}
+    included = (row.model_copy(update=marks) for row in other.rows)
     own_tables = matrix.tables or (_build_table_without(other),)
     merged = {
         "rows": (*matrix.rows, *included),

@@ -122,6 +122,9 @@ class Row(SeededSettings):
     """Set in the rows that `include: small-grid` adds. They are measured first. `-a`, `-e` and
     `--model` leave them out, and so does a `--set` for all rows, but for seeds and episodes."""
 
+    takes_defaults: bool = True
+    """Whether the matrix's `defaults` reach the row. They do not reach the rows of `include`."""
+
     @pydantic.field_validator("files")
     @classmethod
     def _check_globs(cls, files: Mapping[str, str]) -> Mapping[str, str]:
@@ -163,7 +166,7 @@ class Matrix(Settings):
     """The seeds every cell is measured with."""
 
     defaults: CellSettings = CellSettings()
-    """Settings of cells whose row leaves them out; the rows of `include` do not get them."""
+    """Settings of cells whose row leaves them out."""
 
     rows: tuple[Row, ...] = pydantic.Field(min_length=1)
     """Products of algorithms, environments and models; each combination is a cell."""
@@ -213,7 +216,7 @@ class Matrix(Settings):
 
     def _defaults_of(self, row: Row) -> CellSettings:
         """Return the settings below those of a row."""
-        return CellSettings() if row.included else self.defaults
+        return self.defaults if row.takes_defaults else CellSettings()
 
     def _drop_included(self) -> Matrix:
         """Return the matrix without its `included` rows, unless it has no others."""

@@ -65,6 +65,11 @@ def test_the_laptop_matrix_keeps_its_cells():
     assert len(expand(load_matrix("laptop"))) == 54
 
 
+def test_defaults_reach_a_row_that_is_only_marked_included():
+    matrix = load_matrix({"defaults": {"max_repeats": 3}, "rows": [ROW | {"included": True}]})
+    assert [cell.max_repeats for cell in expand(matrix)] == [3]
+
+
 def test_defaults_leave_included_rows_alone():
     defaults = {"train": {"group_size": 4}, "env_kwargs": {"tries": 2}, "max_repeats": 3}
     matrix = load_matrix({"include": "small-grid", "defaults": defaults, "rows": [ROW]})
