@@ -249,7 +249,9 @@ def train(
         typer.echo(json.dumps(chosen.resolved(), indent=1))
         return
     if mode.value not in trainer.MODES:
-        raise ConfigError(f"--mode {mode.value} is for language models; leave it out")
+        raise ConfigError(
+            f"--mode {mode.value} is for language models with backend=pz; leave it out"
+        )
     with interruptible():
         if getattr(chosen, "datasets", ()) and mode is not Mode.train:
             from pz_agents.data.checks import describe_data

@@ -504,7 +504,8 @@ class PolicyUpdater(RowUpdater):
             self._entropy_gradient = bool(getattr(options, "entropy_coef", 0.0))
             is_imitation = imitates(settings.algorithm)
             self._warned_of_gap = is_imitation  # nobody sampled: any gap is right
-            if reference is None and (getattr(options, "beta", 0.0) or settings.kl_reward):
+            has_kl = getattr(options, "beta", 0.0) or settings.kl_reward
+            if has_kl and reference is None:
                 reference = reference_of(module, bool(settings.lora_rank), settings, shards)
         self._is_sampled = not is_imitation
         if settings.trained_layers:
