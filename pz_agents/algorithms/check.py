@@ -37,13 +37,13 @@ from pz_agents.rollout.programs import RolloutContext, Task
 from pz_agents.sdk.learning import call_method, save_learner
 from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost
 from pz_agents.types import Trajectory
-from pz_envs.catalog import make_env
+from pz_envs.catalog import find, make_env
 from pz_envs.errors import ConfigError
 
-_ENV = "pz/NumberLine-v0"
 _REPLIES = ("+", "-", "<action>+</action>", "<action>-</action>")
 _GROUPS, _GROUP_SIZE = 6, 4
 _STATE_STEPS = 4
+_OTHER_ENV = "If it needs a certain game, name that with --env"
 _USE_STATE = "Keep what changes from step to step in the algorithm's `state`"
 
 _ROWS = ("..xx.xxx...", "...x", ".xxxxx..xxxx", "..xx", "....xxx", ".x..x")
@@ -53,12 +53,18 @@ _IMITATED = ((0, 1), (0, 4), (2, 6), (2, 7), (4, 2))
 _ADVANTAGES = (1.2, -0.4, -0.8, 0.6, -1.1, 0.5)
 _PER_TOKEN = ("log_probs", "old_log_probs", "advantages", "reference_log_probs", "entropies")
 
+Play = Callable[..., list[Trajectory]]
+"""Takes a state and a step, and returns the episodes of the program."""
 LossFunction = Callable[[Tokens], Loss]
 Rewards = Callable[[Trajectory], float | None]
 """Gives an episode its reward; None: it ended with an error."""
 
 
-def check_algorithm(algorithm: Algorithm | str, options: Mapping[str, Any] | None = None) -> None:
+def check_algorithm(
+    algorithm: Algorithm | str,
+    options: Mapping[str, Any] | None = None,
+    env: str = "pz/NumberLine-v0",
+) -> None:
     """Look for the usual mistakes in an algorithm's credit rule, loss and state.
 
     It finds a wrong sign, a loss that depends on the split into micro-batches, a gradient through
@@ -69,10 +75,11 @@ def check_algorithm(algorithm: Algorithm | str, options: Mapping[str, Any] | Non
     Args:
         algorithm: an ``Algorithm``, or a name that ``load_algorithm`` takes.
         options: changes to its default options. Only the code that the options select is checked.
+        env: the game in which the program plays a few turns.
 
     Raises:
         AlgorithmError: one line for each rule that is broken.
-        ConfigError: there is no such algorithm or option, or a part is of the wrong kind.
+        ConfigError: there is no such algorithm, option or game, or a part is of the wrong kind.
     """
     name = "the algorithm"
     if isinstance(algorithm, str):
@@ -82,14 +89,15 @@ def check_algorithm(algorithm: Algorithm | str, options: Mapping[str, Any] | Non
     values = {**defaults.model_dump(), **(options or {})}
     chosen = parse_settings(type(defaults), values, f"options of {name}")
 
+    play = partial(_play, algorithm, chosen, find(env).id)
     rows: list[TrainRow] = []  # the credit rule's, which show what the loss may read
 
     def check_loss() -> Iterator[str]:
         yield from _check_loss(partial(algorithm.loss, options=chosen), _make_tokens(chosen, rows))
 
-    checks = {"credit": _check_credit(algorithm, chosen, rows), "loss": check_loss()}
+    checks = {"credit": _check_credit(algorithm, chosen, play, rows), "loss": check_loss()}
     if algorithm.state is not None:
-        checks = {"state": _check_state(algorithm, chosen), **checks}
+        checks = {"state": _check_state(algorithm, chosen, play), **checks}
     if critic := algorithm.critic:
 
         def value_loss(tokens: Tokens) -> Loss:
@@ -109,7 +117,7 @@ def check_algorithm(algorithm: Algorithm | str, options: Mapping[str, Any] | Non
         raise AlgorithmError("\n  ".join([f"{name} fails the check:", *problems]))
 
 
-def _check_state(algorithm: Algorithm, options: Settings) -> Iterator[str]:
+def _check_state(algorithm: Algorithm, options: Settings, play: Play) -> Iterator[str]:
     """Yield what a state loses between steps, in a few steps with more and more wins."""
     assert algorithm.state is not None
     factory = StateFactory(algorithm.state, options)
@@ -122,7 +130,7 @@ def _check_state(algorithm: Algorithm, options: Settings) -> Iterator[str]:
 
         state = reload(factory.blank)
         for step in range(1, _STATE_STEPS + 1):
-            played = _play(algorithm, options, reload(state), step)
+            played = play(reload(state), step)
             episodes = [_set_reward(item, item.attempt < step) for item in played]
             before = hash_attributes(state)
             _assign_credit(algorithm, episodes, options, state, step)
@@ -141,13 +149,15 @@ def _assign_credit(
     return assign_credit(algorithm, episodes, options, context)
 
 
-def _check_credit(algorithm: Algorithm, options: Settings, seen: list[TrainRow]) -> Iterator[str]:
+def _check_credit(
+    algorithm: Algorithm, options: Settings, play: Play, seen: list[TrainRow]
+) -> Iterator[str]:
     """Yield the mistakes of the credit rule, and add rows that it gave to ``seen``."""
 
     def make_state() -> Any:
         return algorithm.state and StateFactory(algorithm.state, options).blank
 
-    played = _play(algorithm, options, make_state())
+    played = play(make_state())
     attempts = [item for item in played if item.kind == "base"]
     stats: list[Mapping[str, float]] = []
 
@@ -202,7 +212,7 @@ def _check_credit(algorithm: Algorithm, options: Settings, seen: list[TrainRow])
     rows = credit(cases["a failed episode in each group"])
     if any(row.trajectory_id in failed and row.advantages.any() for row in rows):
         _warn("credit trains on episodes that ended with an error; `rewards_of` leaves them out")
-    if _describe_episodes(played) != _describe_episodes(_play(algorithm, options, make_state())):
+    if _describe_episodes(played) != _describe_episodes(play(make_state())):
         _warn(
             "the program differs between equal calls; draw from generator(context.seed, "
             f"task.group_id). {_USE_STATE}"
@@ -226,7 +236,9 @@ def _win_and_lose(attempt: int) -> tuple[Rewards, Rewards]:
     return lambda item: item.attempt == attempt, lambda item: item.attempt != attempt
 
 
-def _play(algorithm: Algorithm, options: Settings, state: Any, step: int = 1) -> list[Trajectory]:
+def _play(
+    algorithm: Algorithm, options: Settings, env: str, state: Any, step: int = 1
+) -> list[Trajectory]:
     """Return the episodes of the algorithm's program, played by a scripted model."""
     context = RolloutContext(
         agent=ZeroShot(ScriptedModel(_REPLIES)),
@@ -238,16 +250,18 @@ def _play(algorithm: Algorithm, options: Settings, state: Any, step: int = 1) ->
         step=step,
         state=state,
     )
-    tasks = [Task(_ENV, seed, f"check/{seed}") for seed in range(_GROUPS)]
+    tasks = [Task(env, seed, f"check/{seed}") for seed in range(_GROUPS)]
     disabled = logging.root.manager.disable
     logging.disable(logging.WARNING)  # advice about the scripted model is of no use
     try:
         played = sorted(algorithm.program(context, tasks), key=lambda t: (t.group_id, t.attempt))
+    except ConfigError as error:
+        raise AlgorithmError(f"the program cannot play {env}: {error}. {_OTHER_ENV}") from error
     finally:
         logging.disable(disabled)
     if all(item.status == "failed" for item in played):
         cause = played[0].error if played else "it yields none"
-        raise AlgorithmError(f"the program finishes no episode of {_ENV}: {cause}")
+        raise AlgorithmError(f"the program finishes no episode of {env}: {cause}. {_OTHER_ENV}")
     return played
 
 

@@ -41,6 +41,9 @@ def check(
         list[str],
         typer.Option("--set", metavar="options.KEY=VALUE", help="An option to check it with."),
     ] = [],  # noqa: B006  (typer reads it, nobody changes it)
+    env: Annotated[
+        str, typer.Option(help="The game in which the program plays a few turns.")
+    ] = "pz/NumberLine-v0",
 ) -> None:
     """Check algorithms for wrong signs, masking, micro-batch splits, non-finite values and state.
 
@@ -56,7 +59,7 @@ def check(
         with warnings.catch_warnings(record=True) as caught:
             warnings.showwarning = partial(_note_warning, caught)
             try:
-                check_algorithm(name, options)
+                check_algorithm(name, options, env)
                 lines = [f"{name}: ok"]
             except AlgorithmError as error:
                 has_failed, lines = True, str(error).splitlines()

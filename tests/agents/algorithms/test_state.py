@@ -95,3 +95,13 @@ def test_program_gets_the_environments_that_it_asks_for():
         sizes.append(len(episode.steps[0].admissible_commands))
     kept.close()
     assert sizes[0] == sizes[2] > sizes[1] == 2
+
+
+def test_check_plays_the_programs_game():
+    def program(context, tasks):
+        return single(replace(context, make_env=partial(context.make_env, keys=2)), tasks)
+
+    mine = grpo.GRPO._replace(program=program)
+    with pytest.raises(AlgorithmError, match="name that with --env"):
+        check_algorithm(mine)
+    check_algorithm(mine, env="pz/Vault-v0")
