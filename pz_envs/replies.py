@@ -11,8 +11,8 @@ thoughts too. In what is left the last complete tag is the command, of nested ta
 Tags are matched in any case and take no attributes.
 
 A mention of the format is passed over: an empty tag or box, one around an ellipsis or "your
-answer", "between <answer> and </answer>", and "in <answer> tags". A tag after "for example" counts
-only if there is no other.
+answer", "between <answer> and </answer>", and "in <answer> tags". A tag that is an example of the
+format counts only if there is no other.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from pz_envs._thoughts import drop_thoughts
 _MARKUP = re.compile(r"[<\[◁\\]|```")
 _TAGS = {tag: re.compile(rf"<(/?){tag}\s{{0,8}}>", re.IGNORECASE) for tag in ("action", "answer")}
 _PLACEHOLDER = re.compile(
-    r"|\.\.\.|\u2026|\\[lc]?dots"
+    r"|\.\.\.|\u2026|\\[lc]?dots|\\cdot"
     r"|(?:your|the|final)(?: final| next)?[ _](?:answer|action|command|expression)(?:[ _]here)?"
     r"|(?:answer|action|command|expression)(?: goes)?[ _]here"
     r"|[\[{<](?:your )?(?:final )?(?:answer|action|command|expression)[\]}>]",
@@ -40,8 +40,11 @@ _JOINER = re.compile(
 _LONGEST_MENTION = 60
 _NAMED_TAG = re.compile(r"[`'\"*]* tags?\b|[`'\".,;:)]+(?:\s|$)")
 """What follows an opening tag that is only spoken of."""
-_NAMED_THOUGHT = re.compile(r"<think>(?=`| tags?\b)")
+_NAMED_THOUGHT = re.compile(r"(?<=`)<think>(?=`)|(?<=\w )<think>(?= tags?\b)")
 _EXAMPLE = re.compile(r"(?i)(?:for example|for instance|e\.g\.|such as|like this)[,:]? [`'\"]?$")
+_OF_FORMAT = re.compile(r"(?i)(?:\b(?:format|tags?)\b[^.!?\n]*|>,? \(?)$")
+"""What stands before "for example" if that is an example of the format."""
+_PHRASE = re.compile(r" (?!and\b)[a-z]+ [a-z]")
 _SENTENCE_END = re.compile(r"(?<=[.!?]) ")
 _CLOSERS = ("\\]", "$$")
 _DOTS_AS_ANSWER = "<answer>...</answer>"  # as a whole reply it may be meant, as in Morse code
@@ -144,7 +147,7 @@ def _find_marked(text: str, tag: str) -> _Marked:
 def _tagged(text: str, tag: str) -> _Marked:
     """Return the contents of the last complete tag that is no mention."""
     pattern = _TAGS.get(tag) or re.compile(rf"<(/?){re.escape(tag)}\s{{0,8}}>", re.IGNORECASE)
-    whole = text.strip()
+    whole, end = text.strip(), len(text.rstrip())
     answers: list[str] = []
     examples: list[str] = []
     mentions: list[tuple[int, int]] = []
@@ -159,13 +162,14 @@ def _tagged(text: str, tag: str) -> _Marked:
             opened = match
         elif opened is not None:
             start, inner, opened = opened.start(), text[opened.end() : match.start()], None
-            is_whole = match.end() - start == len(whole)
+            is_last = match.end() == end
+            is_meant = is_last and (match.end() - start == len(whole) or _PHRASE.match(inner))
             if (_is_placeholder(inner) and whole != _DOTS_AS_ANSWER) or (
-                len(inner) <= _LONGEST_MENTION and _JOINER.fullmatch(inner) and not is_whole
+                len(inner) <= _LONGEST_MENTION and _JOINER.fullmatch(inner) and not is_meant
             ):
                 mentions.append((start, match.end()))
                 echo = _ECHO if inner.strip() else f"the <{tag}> tag is empty"
-            elif _EXAMPLE.search(text, max(0, start - 20), start) or inner == f"my {tag}":
+            elif _is_example(text, start) or inner in (f"my {tag}", tag.upper(), "NUMBER"):
                 examples.append(inner)
             else:
                 answers.append(inner)
@@ -178,9 +182,16 @@ def _tagged(text: str, tag: str) -> _Marked:
     elif nested:
         problem = f"<{tag}> tags are nested; the innermost was used" if complete else echo
     elif complete > 1:
-        problem = f"it has {complete} <{tag}> tags; the last was used"
+        used = "the last that is no example" if answers and examples else "the last"
+        problem = f"it has {complete} <{tag}> tags; {used} was used"
     contents = (answers or examples)[-1] if complete else None
     return _Marked(contents, problem, mentions, is_cut, is_example=not answers)
+
+
+def _is_example(text: str, start: int) -> bool:
+    """Return whether the tag at ``start`` is brought in as an example of the format."""
+    lead = _EXAMPLE.search(text, max(0, start - 20), start)
+    return bool(lead and _OF_FORMAT.search(text, max(0, start - 120), lead.start()))
 
 
 def _boxed(text: str) -> _Marked:
@@ -208,7 +219,7 @@ def _boxed(text: str) -> _Marked:
 
 def _is_placeholder(contents: str) -> bool:
     """Return whether a tag or a box holds nothing, or only stands for what it is to hold."""
-    contents = contents.strip()
+    contents = contents.strip().strip("`")
     if len(contents) > _LONGEST_MENTION:
         return False
     if wrapped := _WRAPPED.fullmatch(contents):

@@ -18,6 +18,10 @@ from pz_envs.notation import plain
 _END = re.compile(r"(?<=[.!?])\s+(?=[A-Z])")
 _LEAD = re.compile(r"\banswer(?: is\b:?|:) ?", re.IGNORECASE)
 _NUMBERING = re.compile(r"^(?:[-*#>]+ )?(?:(?i:step) [0-9]+[.:]|[0-9]+[.)](?= [A-Z]))|^[-*#>]+ ")
+_BOLD = re.compile(r"(?<![\w)])\*\*|\*\*(?![\w(])")  # not the power in 2**3
+_FACTORIAL = re.compile(r"!(?= ?(?:\$|\\\)))")  # in a formula; elsewhere it ends a sentence
+_ARTICLE = re.compile(r"^a (?![-+*/=] )|(?<![-+*/=]) a$")
+_PUNCTUATION = re.compile(r'^(?:[ ,:;!*"]|\.(?![0-9]))+|[ ,.:;!*"]+$')
 _HAN = re.compile("[\u3040-\u9fff]+")
 _PER = re.compile(r"(?<=[0-9])/(?=[a-z]{3})(?!sqrt)")
 _WORD = re.compile(r"[(\"*]*([^\W\d_]+)(?:['’/-][^\W\d_]+)*[)\"*,.:;!?]*")
@@ -31,14 +35,18 @@ _DOUBT = re.compile(
     r"|alternatively|otherwise|unless|guess|think|sure|unsure|wrong|incorrect|false|untrue)\b",
     re.IGNORECASE,
 )
+_DENIAL = re.compile(r"(?:\b(?:not|never|cannot)|n['’]t) (?:\w+ ){1,2}(?:that )?the $")
+"""What denies the "answer is" behind it."""
 # Words next to a number that make it a bound, deny it, or make another number of it.
 _CHANGED_VALUE = re.compile(
-    r"(?:\b(?:not|never|cannot|no)|n['’]t)(?: (?!is |are |was |were )[a-z]+){0,3} [-+(]?[0-9\\]"
+    r"(?:\b(?:not|never|cannot|no)|n['’]t)(?: (?!is |are |was |were )[a-z]+){0,3}"
+    r"(?: =)? [-+(]?[0-9\\]"
+    r"|[0-9](?: [a-z]+){0,2} (?:cannot|can['’]t|(?:is|does)(?: not|n['’]t))\b|大于|小于"
     r"|\b(?:than|least|most|over|under|above|below|up to|exceeds?|except|but|between|minus|negative"
     r"|plus|times|twice|double|triple|half|(?:half|third|quarter|root|square|cube|multiple) of"
     r"|sqrt|sin|cos|tan|log|ln|exp) [-+(]?(?:[0-9\\]|[a-z] )"
     r"|[0-9] (?:hundred|thousand|[mb]illion|trillion|dozen|halves|thirds|fourths|fifths|tenths|pi"
-    r"|squared|cubed|factorial|plus|minus|and (?:a|one|up|more)|at (?:least|most)|is not|isn't)\b",
+    r"|squared|cubed|factorial|plus|minus|and (?:a|one|up|more)|at (?:least|most))\b",
     re.IGNORECASE,
 )
 # A second value in words. A small number counts only in a list: "the two boys" names none.
@@ -59,8 +67,9 @@ def is_sentence(answer: str) -> bool:
 def read_stated(answer: str) -> str | None:
     """Return what follows the only "answer is" of a sentence without doubt; else None."""
     text = " ".join(answer.replace("**", "").split())
-    _, *stated = _LEAD.split(text)
-    return stated[0] if len(stated) == 1 and not _DOUBT.search(text) else None
+    before, *stated = _LEAD.split(text)
+    is_clear = len(stated) == 1 and not (_DOUBT.search(text) or _DENIAL.search(before))
+    return stated[0] if is_clear else None
 
 
 def read_value(answer: str, *, is_number: bool) -> str | None:
@@ -72,7 +81,8 @@ def read_value(answer: str, *, is_number: bool) -> str | None:
         answer: one or more sentences.
         is_number: a number is asked for. Then ``f(2)`` only names what the value is of.
     """
-    sentences = [_NUMBERING.sub("", s) for s in _END.split(_NUMBERING.sub("", answer.strip()))]
+    answer = _FACTORIAL.sub(" factorial", _BOLD.sub("", answer)).strip()
+    sentences = [_NUMBERING.sub("", s) for s in _END.split(_NUMBERING.sub("", answer))]
     leads = [index for index, sentence in enumerate(sentences) if _LEAD.search(sentence)]
     valued = [index for index, sentence in enumerate(sentences) if _VALUE.search(sentence)]
     if not valued or answer.rstrip(" *").endswith(":"):
@@ -118,7 +128,7 @@ def _find_formulas(tokens: list[str]) -> list[tuple[str, list[str]]]:
             if takes_words:
                 formulas[-1][1].extend(run)
             continue
-        text = " ".join(run).removeprefix("a ").removesuffix(" a").strip(' ,.:;!*"')
+        text = _PUNCTUATION.sub("", _ARTICLE.sub("", " ".join(run)))
         takes_words = _VALUE.search(text) is not None
         if takes_words and formulas and _OPERATOR.match(text) and " " in text:
             formulas[-1] = f"{formulas[-1][0]} {text}", []

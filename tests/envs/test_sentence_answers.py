@@ -83,6 +83,17 @@ def test_sentence_is_graded_by_its_value(sentence):
         "Step 90: Add them.",
         "Let us add the 90 liters:",
         "不是90",
+        "答案大于90",
+        "She pays $.90 each.",
+        "So the number of ways is $90!$.",
+        "So the result is a + 90.",
+        "So the result is 90 + a.",
+        "**Step 90:** Calculate the total",
+        "### **Step 90: Find the total cost**",
+        "90 cannot be the answer.",
+        "The value 90 doesn't work.",
+        "So 90 eggs is not the answer.",
+        "It is not x = 90.",
     ],
 )
 def test_hedge_is_not_paid(sentence):
@@ -102,6 +113,9 @@ def test_hedge_is_not_paid(sentence):
         ("x+1", "sin x + 1", False),
         ("B", "Given all this, the correct answer is (B).", True),
         ("B", "The answer is A, or the answer is B.", False),
+        ("0.75", "So she pays $.75 each.", True),
+        ("yes", "It is not true that the answer is yes", False),
+        ("B", "It is not A, so the answer is B.", True),
         ("Paris", "From the map, the answer is Paris.", True),
     ],
 )
