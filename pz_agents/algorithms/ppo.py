@@ -108,8 +108,8 @@ def estimate(
         lasts: by trajectory, the value of what came after it; absent: nothing did.
         options: of the algorithm.
     """
-    if not rows:
-        return Estimate([], [], {})
+    if not any(row.mask.any() for row in rows):  # there is none, or all is imitated
+        return Estimate(list(rows), [np.zeros_like(row.advantages) for row in rows], {})
     counts = [int(row.mask.sum()) for row in rows]
     names = np.repeat([row.trajectory_id for row in rows], counts)
     first_tokens = np.append(True, names[1:] != names[:-1])

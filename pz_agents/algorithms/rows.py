@@ -151,7 +151,7 @@ def rows_of(
     advantages = _split_by_sample(trajectory, advantage, "advantage")
     extras = {name: _split_by_sample(trajectory, v, name) for name, v in (extra or {}).items()}
     rows: list[TrainRow] = []
-    before = None
+    earlier: list[Ids] = []
     for chain in _chains(trajectory):
         row = _row(trajectory, chain, advantages, first_turn, earned)
         if extras:
@@ -159,8 +159,8 @@ def rows_of(
         if "quotes" in kinds and row.quoted is not None:
             row = _imitate(row, row.quoted & row.mask)
         if "observations" in kinds:
-            row = _imitate(row, _mark_observations(chain, before, first_turn))
-        before = row.ids
+            row = _imitate(row, _mark_observations(chain, earlier, first_turn))
+        earlier.append(row.ids)
         if row.mask.any() or row.imitated is not None:
             rows.append(row)
     return rows
@@ -258,12 +258,13 @@ def _spread(chain: Sequence[tuple[int, Sample]], values: _BySample) -> NDArray[n
 
 
 def _mark_observations(
-    chain: Sequence[tuple[int, Sample]], before: Ids | None, first_turn: int
+    chain: Sequence[tuple[int, Sample]], earlier: Sequence[Ids], first_turn: int
 ) -> NDArray[np.bool_]:
-    """Return [L] where a row's prompts add to the turn before; ``before`` is the last row."""
+    """Return [L] where a row's prompts add to the turn before, and to the ``earlier`` rows."""
     first, last = chain[0][1], chain[-1][1]
     marked = np.zeros(len(last.prompt_ids) + len(last.token_ids), np.bool_)
-    known = len(first.prompt_ids) if before is None else shared_length(before, first.prompt_ids)
+    shared = (shared_length(ids, first.prompt_ids) for ids in earlier)
+    known = max(shared, default=len(first.prompt_ids))
     for turn, sample in chain:
         marked[max(known, 1) : len(sample.prompt_ids)] = turn > first_turn
         known = len(sample.prompt_ids) + len(sample.token_ids)

@@ -749,7 +749,7 @@ class PolicyUpdater(RowUpdater):
     ) -> float:
         """Return the KL's weight for this step, and steer the next one's by the KL a token."""
         settings, weight = self.settings, self.kl_weight
-        tokens = sum(int(row.mask.sum()) for row in rows)
+        tokens = sum(int((row.mask & ~mark_unsampled(row)).sum()) for row in rows)
         mean = sum(float(values.sum()) for values in divergences) / max(tokens, 1)
         self.kl_metrics = {"kl": mean, "kl_weight": weight}
         if settings.kl_target is not None:

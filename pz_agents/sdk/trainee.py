@@ -194,6 +194,9 @@ def _add_calls(action: Any, calls: _Calls, *, counts: bool = True) -> Any:
     own = action.sample and action.sample.token_ids.tobytes()
     matches = [n for n, (_, done) in enumerate(calls) if done.token_ids.tobytes() == own]
     main = matches[-1] if matches else len(calls) - 1
+    if action.sample and (action.sample.choices or action.sample.quoted):  # no call generated it
+        main = len(samples)
+        samples.append(action.sample)
     notes = action.notes
     if counts and "other_replies" not in notes:
         for number, (request, completion) in enumerate(calls):

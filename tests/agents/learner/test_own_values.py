@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 import torch
 
-from pz_agents.algorithms import load_algorithm
+from pz_agents.algorithms import load_algorithm, ppo
 from pz_agents.algorithms.context import CreditContext
 from pz_agents.algorithms.losses import Loss, imitation_loss
 from pz_agents.algorithms.rows import rows_of
@@ -192,6 +192,37 @@ def test_rows_keep_their_values_when_packed_or_cut(micro):
     learner.cut(step, rows[0].prompt_length + 1)
     assert step.rows[0].extra["own"][-1] == 1
     assert not step.rows[-1].extra["own"].any()
+
+
+PLANNER = """
+from pz_agents.models import GenerateRequest
+from pz_agents.prompting import ZeroShot
+
+class Planner(ZeroShot):
+    def act(self, turns):
+        prompt = self.model.render([{"role": "user", "content": "Plan."}])
+        self.model.generate([GenerateRequest(prompt, 3, turn.seed) for turn in turns])
+        return super().act(turns)
+"""
+
+
+def test_command_is_trained_beside_other_calls(micro, tmp_path):
+    (tmp_path / "planner.py").write_text(PLANNER)
+    agent = f"{tmp_path}/planner.py:Planner"
+    episodes, _, context = play(micro, agent=agent, choose="whole", template="brief", max_turns=2)
+    item = next(item for item in episodes if len(item.steps) == 2)
+    assert all(step.sample.choices and len(step.other_samples) == 1 for step in item.steps)
+    rows = rows_of(item, 0.0, imitate="observations")
+    (imitated,) = (row.ids[row.imitated] for row in rows if row.imitated is not None)
+    assert context.model.decode(imitated).count("Target") == 1
+
+
+def test_critic_takes_a_step_of_imitation_alone(micro):
+    episodes, _, _ = play(micro, algorithm=PREFIX, max_turns=1)
+    rows = [row for item in episodes for row in rows_of(item, 1.0, imitate="quotes")]
+    rows = [row for row in rows if not row.mask.any()]
+    estimate = ppo.estimate(rows, [row.advantages for row in rows], {}, ppo.PPO.defaults)
+    assert estimate.rows == rows != []
 
 
 def test_values_must_fit_the_turns(micro):
