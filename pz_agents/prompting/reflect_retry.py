@@ -148,7 +148,8 @@ def reflect_retry(
     form = options.report
     if form == "auto":
         form = getattr(agent.model, "report_form", "json")
-        needs_retries = any(_must_retry(base, moments[base.key], options) for base in ended)
+        has_lists = any(any(_list_commands(moments[base.key])) for base in ended)
+        needs_retries = options.retry_losses and has_lists
         if form == "json" and needs_retries and not _can_write_json(agent, options):
             form = "short"
     is_short = form in ("short", "scored")

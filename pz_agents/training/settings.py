@@ -705,7 +705,8 @@ def algorithm_options(settings: TrainSettings) -> Settings:
     defaults = algorithm.defaults
     given = spell_options_as_stored(accept_names("options", settings.options))
     values = {**defaults.model_dump(), **fill_legacy_defaults(settings.algorithm, given)}
-    if "max_rounds" in values and (settings.reward_function or settings.reward_model):
+    pays_later = settings.reward_function or settings.reward_model or settings.return_to_states
+    if "max_rounds" in values and pays_later:
         # Dynamic sampling happens during play, where only the environment's reward is known.
         values |= {"max_rounds": 1, "when_short": "train"}
     for key in settings.options:
