@@ -237,7 +237,7 @@ def _win_and_lose(attempt: int) -> tuple[Rewards, Rewards]:
 
 
 def _play(
-    algorithm: Algorithm, options: Settings, env: str, state: Any, step: int = 1
+    algorithm: Algorithm, options: Settings, env: str, state: Any = None, step: int = 1
 ) -> list[Trajectory]:
     """Return the episodes of the algorithm's program, played by a scripted model."""
     context = RolloutContext(

@@ -20,7 +20,7 @@ from pz_envs.textenv import Outcome, TextEnv
 
 @pytest.fixture(scope="module")
 def episodes():
-    played = check._play(grpo.GRPO, grpo.GRPO.defaults)[:4]
+    played = check._play(grpo.GRPO, grpo.GRPO.defaults, "pz/NumberLine-v0")[:4]
     return [check._set_reward(item, None if n == 3 else 1.0) for n, item in enumerate(played)]
 
 
