@@ -165,7 +165,7 @@ def test_seeds_of_a_matrix_share_no_state(settings, micro, tmp_path, monkeypatch
     defaults = {"episodes": 2, "max_turns": 2, "train": small}
     rows = [{**row, "models": [str(micro)]}]
     pz_bench.run({"name": "state", "seeds": [0, 1], "defaults": defaults, "rows": rows})
-    runs = [folder.parent for folder in tmp_path.rglob("checkpoints")]
+    runs = list(tmp_path.glob("runs/*/train"))
     assert [column(run, "played") for run in runs] == [[0, 1], [0, 1]]
 
 
