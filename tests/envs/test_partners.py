@@ -40,7 +40,8 @@ def openenv(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def verifiers(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the Python that has verifiers."""
-    return install_partner(tmp_path_factory.mktemp("verifiers"), "verifiers")
+    # verifiers 0.4.0 imports a name that renderers 0.5 has dropped.
+    return install_partner(tmp_path_factory.mktemp("verifiers"), "verifiers", "renderers<0.5")
 
 
 def play_directly(seed: int, **kwargs: Any) -> list[tuple[str, float]]:
