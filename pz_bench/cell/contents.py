@@ -54,6 +54,12 @@ _WRITING = os.O_WRONLY | os.O_RDWR
 _MODEL_FILES = ("config.json", "adapter_config.json")
 
 
+_KEPT_HASHES = {
+    "pz_bench.word_games": "03b9fb44602cf5593f638f9572f214f332234c91885254d763a3a8bc249affe7",
+}
+"""pz's own modules whose hash is in stored ids. As for all its code, `CHANGES` tells of edits."""
+
+
 def map_texts(value: Any, change: Callable[[str], str]) -> Any:
     """Return ``value`` with ``change`` applied to each text in its mappings and sequences."""
     if isinstance(value, str):
@@ -129,6 +135,8 @@ def hash_source(source: str, player: str | None, user: str) -> str:
 
 
 def _hash_code(place: str, player: str | None) -> str | None:
+    if place in _KEPT_HASHES:
+        return _KEPT_HASHES[place]
     file = entry_file(place) if ENTRY_FILES_ONLY.get() else None
     if file is not None and not (is_library_file(str(file)) or is_pz_module(place)):
         name = file.name if place.endswith(".py") else place

@@ -1,6 +1,7 @@
 """A cell keeps the id that release bd5dc47 gave it. The sample was computed by that release."""
 
 import json
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from pz_agents.training.mixture import DataSource
 from pz_agents.training.settings import TrainSettings
 from pz_bench._legacy.ids import drop_new_defaults
 from pz_bench.cell import CellSpec, cell_id, identity
+from pz_bench.cell.contents import data_identity
 
 LINES = (Path(__file__).parent / "cells" / "ids-bd5dc47.jsonl").read_text().splitlines()
 SAMPLES = [json.loads(line) for line in LINES]
@@ -66,3 +68,10 @@ def test_a_new_setting_enters_the_id_only_when_it_is_changed(tmp_path):
         {"datasets": [source | {"later_flag": True}]},
     ):
         assert id_settings(LaterSettings, **{"datasets": [source]} | change) != before
+
+
+def test_word_games_keep_the_hash_of_their_stored_cells():
+    with tarfile.open(Path(__file__).parents[2] / "leaderboards/models.tar.xz") as archive:
+        files = [member for member in archive if member.name.endswith("cell.json")]
+        stored = b"".join(archive.extractfile(file).read() for file in files).decode()
+    assert data_identity("pz_bench.word_games:Crates", {})["pz_bench.word_games"] in stored
