@@ -91,7 +91,10 @@ rows:
     models: [mini-prior]
     train: &explore {preset: recommended, preset_gpus: cpu, steps: 5, turns_per_step: 500,
                      eval_episodes: 0}
-  - {<<: *zork, algorithms: [grpo, opmd, raft, r3l, grpo-shuffled, zeroshot, random], models: [mini]}
+  - <<: *zork
+    algorithms: [grpo, opmd, raft, r3l, grpo-shuffled, zeroshot, random]
+    models: [mini]
+    train: {steps: 54, groups_per_step: 6, schedule: constant} # as `recommended` learns a route
   - &all
     label: "{algorithm}"
     column_label: ALFWorld
@@ -204,7 +207,9 @@ adjust:
     plays_like: ""
     agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
   - {<<: *whole, model: mini-science}
-  - {<<: *whole, env: pz/Zork1-v0, agent_kwargs: {choose: true, max_new_tokens: 32}}
+  - <<: *whole
+    env: pz/Zork1-v0
+    agent_kwargs: {choose: true, temperature: 0.1, max_new_tokens: 32}
   - <<: *whole
     model: mini-shop
     agent_kwargs: {choose: true, temperature: 0.4, max_new_tokens: 32}
