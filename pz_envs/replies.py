@@ -129,7 +129,7 @@ class _Marked(NamedTuple):
 
 
 def _find_marked(text: str, tag: str) -> _Marked:
-    """Return what the tags hold; for ``"answer"``, what the boxes hold if the tags do not."""
+    """Return the tags' contents; for ``"answer"``, those of the boxes if the tags have none."""
     tagged = _tagged(text, tag)
     if tag != "answer":
         return tagged

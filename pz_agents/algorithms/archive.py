@@ -132,7 +132,7 @@ class Archive:
         return cells[rng.choice(len(cells), p=self._weigh(cells))] if cells else None
 
     def list_bonuses(self, cells: Sequence[Cell]) -> list[float]:
-        """Return what each cell but the first earns for words that its episode has not had."""
+        """Return the novelty bonus of each cell but the first, for words new in its episode."""
         unit = _BONUS_SHARE * statistics.median(self._gains) if self._gains else 1.0
         seen, bonuses = _find_counters(cells[0]), []
         for cell in cells[1:]:

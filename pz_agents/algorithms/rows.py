@@ -222,7 +222,7 @@ _BySample = Mapping[tuple[int, Sample], NDArray[np.float64]]
 
 
 def _split_by_sample(trajectory: Trajectory, values: TurnValues, name: str) -> _BySample:
-    """Return what ``values`` give each sample."""
+    """Split a trajectory's ``values`` by sample."""
     steps = trajectory.steps
     try:
         is_listed = isinstance(values, list | tuple) and len(values) == len(steps)

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import shutil
-import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -19,7 +17,7 @@ from pz_agents._user_code import describe_error
 from pz_agents.config import Settings
 from pz_agents.errors import AlgorithmError
 from pz_agents.sdk.agent_state import seed_global_generators
-from pz_agents.sdk.learning import call_method, copy_class_containers, list_missing_methods
+from pz_agents.sdk.learning import copy_class_containers, list_missing_methods, load_copy
 from pz_envs.errors import ConfigError
 
 
@@ -53,9 +51,7 @@ class StateFactory:
     def restore(self, state: Path, *, training: bool = True) -> Iterator[Any]:
         """Yield a new object that has loaded a copy of the folder ``state``."""
         restored = self._construct()
-        with tempfile.TemporaryDirectory(prefix="pz-state-") as folder:
-            shutil.copytree(state, folder, dirs_exist_ok=True)
-            call_method(restored, "load", Path(folder), self.name)
+        with load_copy(restored, state, self.name):
             yield restored
 
     def _construct(self) -> Any:

@@ -25,7 +25,7 @@ _EXTRA = "extra."
 
 
 def pack_rows(rows: Sequence[TrainRow], **arrays: Any) -> bytes:
-    """Return what networks and losses need of rows, and further arrays, for another process."""
+    """Serialize the fields of rows that networks and losses read, and further arrays."""
     for name, kind in FIELDS.items():
         arrays[name] = np.concatenate([np.empty(0, kind), *(getattr(row, name) for row in rows)])
     arrays["allowed"] = np.concatenate([np.empty((0, 2), np.int32), *(row.allowed for row in rows)])

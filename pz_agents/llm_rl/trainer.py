@@ -28,8 +28,9 @@ from pz_agents.data.mixture import ORDERED, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.learner.memory import advice, shortened_context
 from pz_agents.llm_rl.checks import check
-from pz_agents.llm_rl.collector import Player, episode_metrics, share_of_identical_groups
+from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.environments import list_environments
+from pz_agents.llm_rl.episode_metrics import episode_metrics, share_of_identical_groups
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step
 from pz_agents.models import load_model, starting_model

@@ -37,11 +37,11 @@ def select_play_settings(target: Any, play: Mapping[str, Any]) -> dict[str, Any]
     It takes all that it names. If it passes ``**options`` on to a base class, it also gets that
     class's ``choose`` and ``template``, where the run sets them.
     """
-    named = _list_parameters(target)
+    named = list_parameters(target)
     inherited: set[str] = set()
     for base in getattr(target, "__mro__", ()):
         if "__init__" in vars(base):
-            parameters = _list_parameters(vars(base)["__init__"])
+            parameters = list_parameters(vars(base)["__init__"])
             inherited |= parameters.keys()
             if not any(item.kind is item.VAR_KEYWORD for item in parameters.values()):
                 break
@@ -51,10 +51,11 @@ def select_play_settings(target: Any, play: Mapping[str, Any]) -> dict[str, Any]
     return {name: play[name] for name in play if name in named or name in wanted & inherited}
 
 
-def _list_parameters(target: Any) -> Mapping[str, inspect.Parameter]:
+def list_parameters(target: Any) -> Mapping[str, inspect.Parameter]:
+    """Return the parameters of a class or a function; an agent object has none."""
     try:
         return inspect.signature(target).parameters
-    except (TypeError, ValueError):  # an agent object, which has its arguments already
+    except (TypeError, ValueError):
         return {}
 
 

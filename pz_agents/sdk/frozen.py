@@ -11,9 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import shutil
 import sys
-import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -25,11 +23,12 @@ from pz_agents.models.protocol import LanguageModel
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.sdk.agent_state import match_own_modules, seed_global_generators
+from pz_agents.sdk.arguments import list_parameters
 from pz_agents.sdk.calling import CallableAgent
-from pz_agents.sdk.learning import call_method, copy_class_containers, list_missing_methods
+from pz_agents.sdk.learning import copy_class_containers, list_missing_methods, load_copy
 from pz_agents.sdk.loading import _construct, _is_factory, construct_agent, load_object
 from pz_agents.sdk.recording import Sampling
-from pz_agents.sdk.trainee import _parameters, _RecordingModel, _Strand, act_alone, is_in_strand
+from pz_agents.sdk.trainee import _RecordingModel, _Strand, act_alone, is_in_strand
 from pz_agents.types import Action, Episode, Trajectory, Turn
 from pz_envs.errors import InfraError
 
@@ -53,7 +52,7 @@ class Learner:
     def __init__(
         self, spec: str, model: LanguageModel | None, kwargs: Mapping[str, Any], seed: int = 0
     ) -> None:
-        if model is not None and "model" not in _parameters(spec):
+        if model is not None and "model" not in list_parameters(load_object(spec)):
             raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model.name} out")
         self.model, self.name, self._kwargs = model, spec, kwargs
         self.batched_model: Any = model
@@ -85,9 +84,7 @@ class Learner:
         copy_class_containers(agent)
         if hasattr(agent, "training"):
             agent.training = training
-        with tempfile.TemporaryDirectory(prefix="pz-agent-") as folder:
-            shutil.copytree(state, folder, dirs_exist_ok=True)
-            call_method(agent, "load", Path(folder), self.name)
+        with load_copy(agent, state, self.name):
             self._set_network_mode(agent, training=training)
             yield agent
 

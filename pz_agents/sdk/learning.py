@@ -7,11 +7,14 @@ name the user's file and line.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import copy
 import inspect
 import numbers
+import shutil
+import tempfile
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -52,6 +55,15 @@ def call_method(learner: Any, name: str, argument: Any, owner: str) -> Any:
     except Exception as error:  # foreign code: whatever it raises, the step is lost
         problem = f"{name}() of {owner} raised {describe_error(error)}"
         raise AgentError(f"{problem}. Fix it, then repeat the command") from error
+
+
+@contextlib.contextmanager
+def load_copy(learner: Any, state: Path, owner: str) -> Iterator[None]:
+    """Let ``learner`` load a copy of the folder ``state``, which lasts as long as the context."""
+    with tempfile.TemporaryDirectory(prefix="pz-state-") as folder:
+        shutil.copytree(state, folder, dirs_exist_ok=True)
+        call_method(learner, "load", Path(folder), owner)
+        yield
 
 
 def save_learner(learner: Any, folder: Path, owner: str) -> None:

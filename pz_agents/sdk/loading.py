@@ -26,7 +26,7 @@ from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix
-from pz_agents.sdk.arguments import PLAY_SETTINGS, convert_arguments
+from pz_agents.sdk.arguments import PLAY_SETTINGS, convert_arguments, list_parameters
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.commands import reads_commands
 from pz_agents.sdk.learning import list_missing_methods
@@ -228,7 +228,7 @@ def needs_model(spec: str) -> bool:
     target = load_object(spec)
     if not _is_factory(target):
         return False
-    parameter = _parameters(target).get("model")
+    parameter = list_parameters(target).get("model")
     return parameter is not None and parameter.default is parameter.empty
 
 
@@ -380,16 +380,9 @@ def _load(spec: str) -> Any:
         raise AgentError(str(error)) from error
 
 
-def _parameters(target: Callable[..., Any]) -> Mapping[str, inspect.Parameter]:
-    try:
-        return inspect.signature(target).parameters
-    except (TypeError, ValueError):
-        return {}
-
-
 def _required(target: Callable[..., Any]) -> list[inspect.Parameter]:
     kinds = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    parameters = _parameters(target).values()
+    parameters = list_parameters(target).values()
     return [item for item in parameters if item.default is item.empty and item.kind not in kinds]
 
 
@@ -409,7 +402,7 @@ def _is_plain(function: Callable[..., Any]) -> bool:
 def _construct(
     spec: str, target: Callable[..., Any], model: LanguageModel | None, arguments: dict[str, Any]
 ) -> Any:
-    parameters = _parameters(target)
+    parameters = list_parameters(target)
     if "model" in parameters:
         if model is not None:
             arguments.setdefault("model", model)
@@ -467,7 +460,7 @@ def _check_act(spec: str, agent: Any) -> None:
     if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
         raise AgentError(f"{spec} is asynchronous; act must be a plain function")
     required = len(_required(act))
-    accepts = _parameters(act)
+    accepts = list_parameters(act)
     if required > 1 or (not accepts and inspect.ismethod(act)):
         signature = ", ".join(accepts)
         raise AgentError(f"{spec}: act({signature}) must take one argument, the list of turns")

@@ -11,7 +11,6 @@ runs alone once it starts such a thread, and after the first such call all turns
 from __future__ import annotations
 
 import contextvars
-import inspect
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -30,7 +29,7 @@ from pz_agents.models.protocol import (
 from pz_agents.models.remote import Batcher
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
-from pz_agents.sdk.arguments import PLAY_SETTINGS, select_play_settings
+from pz_agents.sdk.arguments import PLAY_SETTINGS, list_parameters, select_play_settings
 from pz_agents.sdk.loading import is_program, load_agent, load_object
 from pz_agents.sdk.recording import Sampling
 from pz_agents.types import Action, Step, Turn
@@ -46,7 +45,7 @@ _current: contextvars.ContextVar[_Strand | None] = contextvars.ContextVar("stran
 
 def check_trainable(spec: str) -> None:
     """Raise a ``WrongAgentError`` unless the agent exists and takes the model that is trained."""
-    if "model" not in _parameters(spec):
+    if "model" not in list_parameters(load_object(spec)):
         raise WrongAgentError(
             f"The agent {spec} takes no `model`, so there is nothing to train. Give its class a "
             'parameter `model`, or name a program: --agent "program:python my_agent.py". For an '
@@ -105,13 +104,6 @@ def is_in_strand() -> bool:
 def _foreign_threads() -> set[threading.Thread]:
     """Return the live threads but those of pz's episode loops."""
     return {thread for thread in threading.enumerate() if not thread.name.startswith("pz-")}
-
-
-def _parameters(spec: str) -> Mapping[str, inspect.Parameter]:
-    try:
-        return inspect.signature(load_object(spec)).parameters
-    except (TypeError, ValueError):  # an agent object, which has its model already
-        return {}
 
 
 class RecordedAgent:

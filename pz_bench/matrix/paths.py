@@ -19,7 +19,7 @@ _CODE = re.compile(r"(.+\.py)(:[\w.]+)?")
 
 
 def resolve_paths(values: Any, folder: Path, key: str = "") -> Any:
-    """Return what a matrix file has under ``key``, with the paths that lead into ``folder``."""
+    """Return a matrix file's values of ``key``, with the paths that lead into ``folder``."""
     if key in _PROSE:
         return values
     if isinstance(values, dict):

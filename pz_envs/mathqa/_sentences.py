@@ -65,7 +65,7 @@ def is_sentence(answer: str) -> bool:
 
 
 def read_stated(answer: str) -> str | None:
-    """Return what follows the only "answer is" of a sentence without doubt; else None."""
+    """Return the text after the only "answer is" of a sentence without doubt; else None."""
     text = " ".join(answer.replace("**", "").split())
     before, *stated = _LEAD.split(text)
     is_clear = len(stated) == 1 and not (_DOUBT.search(text) or _DENIAL.search(before))

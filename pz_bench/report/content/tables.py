@@ -51,7 +51,7 @@ _MISSING = Cell(ABSENT, kind="missing")
 
 
 def aggregates(board: Leaderboard) -> Table:
-    """Return what is known of complete rows over the whole suite, if that has a mean in percent."""
+    """Return the aggregates of complete rows over the suite, if that has a mean in percent."""
     heads = (
         Header("Algorithm · model"),
         Header("Macro mean", "Each family counting once, percent", "score-macro"),

@@ -7,7 +7,7 @@ import pytest
 from doors import SavedDoors, kinds, mind, options_of, play, report
 
 from pz_agents.algorithms import r3l
-from pz_agents.llm_rl.collector import episode_metrics
+from pz_agents.llm_rl.episode_metrics import episode_metrics
 from pz_agents.models import load_model
 from pz_agents.prompting import ZeroShot
 from pz_agents.training.metrics import describe_retries, step_line

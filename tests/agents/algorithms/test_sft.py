@@ -14,7 +14,8 @@ from pz_agents.algorithms.sft import recite
 from pz_agents.data.mixture import ORDERED, Mixture
 from pz_agents.data.settings import DataSource
 from pz_agents.errors import ModelError
-from pz_agents.llm_rl.collector import Player, episode_metrics
+from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.episode_metrics import episode_metrics
 from pz_agents.models import load_model
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits, RolloutContext, Task

@@ -11,7 +11,7 @@ from toy_envs import Long
 
 from pz_agents._interleave import let_others_run
 from pz_agents.errors import ModelError
-from pz_agents.llm_rl.collector import episode_metrics
+from pz_agents.llm_rl.episode_metrics import episode_metrics
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.remote import ModelHost, SharedModel
 from pz_agents.models.scripted import ScriptedModel
