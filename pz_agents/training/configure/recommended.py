@@ -153,7 +153,7 @@ def _learn_route(start: Start, model: str, given: Mapping[str, Any]) -> Start:
     options = {name: value for name, value in table["options"].items() if name in known}
     if algorithm != "grpo":  # its relatives differ from it by their scale
         options.pop("scale", None)
-    return start._replace(model=model, is_new=False, rl={**table, "options": options})
+    return start._replace(model=model, rl={**table, "options": options})
 
 
 def _keep_head_inputs(given: Mapping[str, Any], chosen: Mapping[str, Any]) -> Iterator[Source]:
