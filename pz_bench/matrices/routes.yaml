@@ -1,0 +1,28 @@
+# RL with `return_to_states` in five text adventures, in about one core-hour. It needs jericho, and:
+#   pz-envs data get zork_mit jericho
+name: routes
+title: RL in text adventures
+question: Do GRPO, OPMD, RAFT and R3L learn a route through a text adventure?
+seeds: [11, 12, 13] # the settings were tuned with seeds below 10
+controls: [plain grpo]
+defaults:
+  episodes: 8
+  max_turns: 100
+  env_kwargs: {admissible_mode: fast, fixed_seed: true, isolated: false}
+rows:
+  - &zork
+    label: "{algorithm}"
+    column_label: Zork I
+    algorithms: [grpo, opmd, raft, r3l]
+    models: [mini-prior]
+    environments: [pz/Zork1-v0]
+    env_kwargs: {release: 119}
+    train: &recommended {preset: recommended, verdict_episodes: 0}
+  - &untuned
+    label: "{algorithm}"
+    algorithms: [grpo]
+    models: [mini-prior]
+    environments: [pz/Deephome-v0, pz/Library-v0, pz/Ludicorp-v0, pz/Reverb-v0]
+    train: *recommended
+  - {<<: [&untrained {algorithms: [zeroshot, random], plays_like: grpo}, *zork]}
+  - {<<: [*untrained, *untuned]}
