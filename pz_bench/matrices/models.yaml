@@ -64,9 +64,9 @@ rows:
     algorithms: [grpo, opmd, raft, r3l]
     models: &small [HuggingFaceTB/SmolLM2-135M-Instruct]
     agent_kwargs: {choose: true, template: brief, temperature: 0.0}
-    train: {choose: true, template: brief, temperature: 1.5, steps: 8, groups_per_step: 8,
-            group_size: 6, learning_rate: 3.0e-4, trained_layers: 8, options: {beta: 0.0},
-            verdict_episodes: 0}
+    train: {choose: true, template: brief, temperature: 3.0, steps: 32, groups_per_step: 8,
+            group_size: 6, learning_rate: 1.0e-4, warmup_updates: 5, trained_layers: 8,
+            options: {beta: 0.0}, verdict_episodes: 0}
   - <<: [&large {models: [HuggingFaceTB/SmolLM2-360M-Instruct], seeds: [51]}, *learners]
     label: "{algorithm} · 360M"
   - &untrained {<<: *learners, label: untrained · 135M, algorithms: [zeroshot], train: {}}
@@ -112,5 +112,10 @@ rows:
 adjust:
   - {env: "*:Crates", column_label: Crates}
   - {env: "*:Opposite", column_label: Opposite}
+  # The untrained models win most of Opposite, so a short run is enough.
+  - algorithm: "[gor]*"
+    env: "*:Opposite"
+    train: {temperature: 1.5, steps: 8, learning_rate: 3.0e-4, warmup_updates: 0}
   # Reports in JSON would take most of the matrix's CPU time.
-  - {algorithm: r3l, train: {options: {fill_groups: true, report: short, reflection_tokens: 16}}}
+  - algorithm: r3l
+    train: {options: {fill_groups: true, retry_losses: true, report: short, reflection_tokens: 64}}

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import imitates
+from pz_agents.algorithms import base_name, imitates
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
@@ -51,6 +51,9 @@ _PLAIN_REPLY = 512
 _CPU_ANSWER = 1024
 """Tokens of its answer on a CPU. With 4,096, the plan of a 0.5 B model exceeds 16 GB."""
 
+_EXPLORING_TEMPERATURE = 3.0
+"""At 1, a small chat model's choices collapse. Tuned with SmolLM2-135M on Crates' dev words."""
+
 _FEWEST_TURNS = 10
 _USUAL_TURNS = 30
 _WARMUP_UPDATES = 5
@@ -60,6 +63,7 @@ _BYTES_PER_WEIGHT = 20
 REASONS = {
     "template": "whether a chat model chooses from a list",
     "choose": "the model's size and the game's lists of commands",
+    "temperature": "a small chat model soon stops exploring a list of commands",
     "max_new_tokens": "the length of this model's replies in this game",
     "max_turns": "the length of a few probed episodes",
     "lora_rank": "all weights would not fit the GPU",
@@ -118,7 +122,9 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
     name = _choose_template(settings, restricts=restricts) if is_chat else None
     template = find_template(settle("template", name) or model.template.name)
     lists = [listed for probe in probes for listed in _measure_lists(probe, model, template)]
-    settle("choose", restricts and _way_of_choosing(lists, has_engines=settings.engines > 0))
+    way = settle("choose", restricts and _way_of_choosing(lists, has_engines=settings.engines > 0))
+    if way in (True, "whole") and not writes and _needs_exploration(settings, probes):
+        settle("temperature", _EXPLORING_TEMPERATURE)
     card = 0
     if model.parameters >= SMALL_MODEL:
         gpus = settings.preset_gpus
@@ -160,6 +166,15 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
     elif "lora_rank" in chosen:
         settle("learning_rate", reinforcement_rate(model.parameters, adapter=True))
     return chosen | {"auto_chosen": tuple(chosen)}
+
+
+def _needs_exploration(settings: TrainSettings, probes: Sequence[Probe]) -> bool:
+    """Return whether `recommended` trains a new chat model by RL, and every reply is a choice."""
+    if imitates(settings.algorithm) or base_name(settings.algorithm) == "distill":
+        return False
+    if not (names_recommended(settings.preset) and suits_native(settings.model)):
+        return False
+    return settings.agent == "zeroshot" and all(any(probe.lists) for probe in probes)
 
 
 def _choose_template(settings: TrainSettings, *, restricts: bool) -> str | None:

@@ -18,7 +18,6 @@ from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
 _TASK_SETTINGS = ("datasets", "envs", "reward_function", "reward_model")
-_ENTROPY_COEF = 0.05
 _PRETRAINED_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
@@ -81,11 +80,11 @@ class Advice:
         """Return the command that repeats the run with more exploration."""
         settings, folder = self._settings, self._folder
         if settings is None or folder is None:
-            return "Train again with a higher `options.entropy_coef` or `temperature`"
-        remedy = f"temperature={1.5 * settings.temperature:g}"
-        if (weight := settings.resolved()["options"].get("entropy_coef")) is not None:
-            remedy = f"options.entropy_coef={max(2 * weight, _ENTROPY_COEF):g}"
-        words = ["pz-agents", "train", "--config", str(folder / "config.json"), "--set", remedy]
+            return "Train again with a higher `temperature` and a lower `learning_rate`"
+        words = ["pz-agents", "train", "--config", str(folder / "config.json")]
+        words += ["--set", f"learning_rate={settings.learning_rate / 3:.2g}"]
+        if settings.choose in (True, "whole"):  # a free reply would become noise
+            words += ["--set", f"temperature={2 * settings.temperature:g}"]
         words += ["--out", f"{folder}-exploring", *self.limit_flags]
         return f"To keep it exploring, try: {shlex.join(words)}"
 

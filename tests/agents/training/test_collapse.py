@@ -20,16 +20,15 @@ def observe(steps, advice=None):
     return warnings.has_said("has collapsed")
 
 
-@pytest.mark.parametrize(
-    ("algorithm", "remedy"), [("grpo", "options.entropy_coef=0.05"), ("opmd", "temperature=1.5")]
-)
-def test_collapse_is_told_with_a_command(tmp_path, caplog, algorithm, remedy):
-    given = {"algorithm": algorithm, "env": "pz/NumberLine-v0", "steps": 30}
+@pytest.mark.parametrize(("choose", "temperature"), [(True, 2.0), (False, 1.0)])
+def test_collapse_is_told_with_a_command(tmp_path, caplog, choose, temperature):
+    given = {"env": "pz/NumberLine-v0", "steps": 30, "choose": choose, "learning_rate": 3e-4}
     assert observe([BUSY] * 4 + [IDLE] * 8, Advice(build_settings(given, "test"), tmp_path))
     [text] = caplog.messages
     words = shlex.split(text[text.index("pz-agents train") :])
-    assert words[2:6] == ["--config", str(tmp_path / "config.json"), "--set", remedy]
-    build_settings(parse_assignments([remedy], given), "test")
+    assert words[2:4] == ["--config", str(tmp_path / "config.json")]
+    advised = build_settings(parse_assignments(words[5:-2:2], given), "test")
+    assert (advised.learning_rate, advised.temperature) == (1e-4, temperature)
 
 
 @pytest.mark.parametrize(
