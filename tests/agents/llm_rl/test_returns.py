@@ -150,6 +150,10 @@ def test_recommended_returns_in_one_fixed_game(algorithm):
     assert (settings.model, settings.env_kwargs["fixed_seed"]) == ("mini-prior", True)
 
 
+def test_recommended_lets_mini_explore_a_route():
+    assert build(ZORK, model="mini").temperature > build(ZORK).temperature
+
+
 def test_recommended_returns_with_any_model():
     assert build(ZORK, model="Qwen/Qwen2.5-1.5B-Instruct", preset_gpus="cpu").return_to_states
 
@@ -215,9 +219,10 @@ def test_unfit_game_trains_as_before_and_says_why(micro, tmp_path, caplog, env, 
 
 
 @pytest.mark.slow
-def test_recommended_run_finds_the_win_and_evaluates_from_the_start(tmp_path):
-    train(build(steps=5, max_turns=24, eval_episodes=2, verdict_episodes=0), tmp_path)
+@pytest.mark.learning
+def test_recommended_run_learns_the_route(tmp_path, seed, expect):
+    train(build(steps=27, max_turns=24, eval_episodes=4, verdict_episodes=0, seed=seed), tmp_path)
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]
-    assert last["archive/best_score"] == 40
+    expect(last["eval_success"], ">=", 0.75)
     assert last["eval_turns"] >= len(ROUTE)
     assert pz_agents.load_agent(str(tmp_path)).template.name == "recent"

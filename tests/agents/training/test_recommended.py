@@ -171,6 +171,26 @@ def test_bundled_model_explores_more_in_a_new_game():
     assert (new.options["accept"], known.options) == ("best", {})
 
 
+@pytest.mark.parametrize(
+    ("given", "temperature"),
+    [
+        ({}, 3.0),
+        ({"algorithm": "opmd"}, 3.0),
+        ({"temperature": 0.7}, 0.7),
+        ({"algorithm": "sft"}, 1.0),
+        ({"choose": False}, 1.0),
+        ({"envs": [COUNTDOWN]}, 1.0),
+        ({"model": QWEN, "choose": True}, 1.0),
+        ({"preset_gpus": "8x80"}, 1.0),
+        ({"preset": "auto"}, 1.0),
+    ],
+    ids=str,
+)
+def test_small_chat_model_explores_where_it_only_chooses(given, temperature):
+    small = {"algorithm": "grpo", "model": "Qwen/Qwen2.5-0.5B-Instruct", "preset_gpus": "cpu"}
+    assert build(**small | given).temperature == temperature
+
+
 def test_free_text_needs_a_named_model(door):
     with pytest.raises(ConfigError, match=r"lists=false --preset recommended --model smollm2"):
         build("grpo", door, env_kwargs={"lists": False})
