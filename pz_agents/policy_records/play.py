@@ -43,6 +43,7 @@ BARE_TEMPLATE = "brief"
 Choose = Annotated[bool | Literal["whole", "think"], pydantic.BeforeValidator(read_choose)]
 """How a command is chosen: freely, or an admissible one: by token, whole, or after a thought."""
 
+_OF_ROUTES = ("stop_scores", "has_route")
 _COLUMNS = ("input", "output", "skip")
 
 
@@ -101,6 +102,9 @@ class PlayRecord(Settings):
 
     stop_scores: Mapping[str, float] = {}
     """By a task's id, the best score that training found. The policy ends an episode there."""
+
+    has_route: bool = False
+    """It has learned a route by `return_to_states`, so a table takes ``eval_temperature`` too."""
 
     def agent_kwargs(self, *, on_file: bool = False, evaluation: bool = False) -> dict[str, Any]:
         """Return the arguments of the agent ``zeroshot`` that the record decides.
@@ -212,6 +216,7 @@ def record_of_settings(settings: Mapping[str, Any]) -> PlayRecord:
         "instruction": "" if datasets and is_imitation else env_kwargs.get("instruction"),
         "choose": settings.get("choose", False),
         "eval_temperature": settings.get("eval_temperature", 0.0),
+        "has_route": settings.get("return_to_states", False),
         "precision": settings.get("precision"),
         "environments": environments,
         "files": {
@@ -228,7 +233,7 @@ def write_play_record(folder: Path, record: PlayRecord) -> None:
     names = (*(place for place in places if place.endswith(".py")), *record.files)
     found = {name: record.origins.get(name) or _find_origin(name) for name in names}
     origins = {name: origin.model_dump() for name, origin in found.items() if origin}
-    unset = {"origins"} if record.stop_scores else {"origins", "stop_scores"}
+    unset = {"origins"} | {name for name in _OF_ROUTES if not getattr(record, name)}
     values = {FORMAT_KEY: FORMAT_VERSION, **record.model_dump(mode="json", exclude=unset)}
     values |= {"origins": origins} if origins else {}
     write_atomic(folder / FILE, json.dumps(values, indent=1, sort_keys=True) + "\n")

@@ -18,6 +18,15 @@ rows:
     environments: [pz/Zork1-v0]
     env_kwargs: {release: 119}
     train: &recommended {preset: recommended, verdict_episodes: 0}
+  # The same settings from the game's start. Its episodes are long, so fewer give as many turns.
+  - <<: *zork
+    label: plain grpo
+    algorithms: [grpo]
+    agent_kwargs: {temperature: 0.1}
+    train: {<<: *recommended, return_to_states: false, steps: 45, groups_per_step: 2, group_size: 4,
+            template: recent, choose: true, max_new_tokens: 32, learning_rate: 1.0e-3,
+            schedule: constant, warmup_updates: 2, policy_update_steps: 4, eval_temperature: 0.1,
+            options: {scale: batch, entropy_coef: 0.05}}
   - &untuned
     label: "{algorithm}"
     algorithms: [grpo]

@@ -52,9 +52,13 @@ def record_of(spec: CellSpec, source: Path | None = None) -> PlayRecord:
     return read_play_record(spec.model if follows else None)
 
 
+def _read_play(record: PlayRecord, spec: CellSpec) -> dict[str, Any]:
+    return record.agent_kwargs(on_file=spec.env == QUESTIONS_ENV, evaluation=record.has_route)
+
+
 def agent_kwargs_of(spec: CellSpec, source: Path | None = None) -> dict[str, Any]:
     """Return the arguments of a cell's agent: the matrix's, over those of the record."""
-    recorded = record_of(spec, source).agent_kwargs(on_file=spec.env == QUESTIONS_ENV)
+    recorded = _read_play(record_of(spec, source), spec)
     if spec.algorithm == LEARN:  # its file may have moved since the training
         recorded = {"agent": training_settings(spec).agent}
     if recorded and not spec.is_trained:
@@ -103,7 +107,7 @@ def describe_differences(specs: Sequence[CellSpec]) -> str | None:
 
 def _differences(spec: CellSpec) -> Iterator[str]:
     record = record_of(spec)
-    recorded = record.agent_kwargs(on_file=spec.env == QUESTIONS_ENV)
+    recorded = _read_play(record, spec)
     if not (recorded or spec.run_method):
         return
     played = {"choose": False, **agent_kwargs_of(spec), "max_turns": spec.max_turns}

@@ -19,6 +19,8 @@ from pz_agents.rollout.programs import single
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
+from pz_bench.matrix import Matrix, expand
+from pz_bench.runner.play_settings import agent_kwargs_of
 from pz_envs._records.splits import warn_once
 
 CAVE, UNSAVED = f"{cave.__file__}:Cave", f"{cave.__file__}:UnsavedCave"
@@ -137,6 +139,14 @@ def test_policy_stops_at_its_recorded_score(tmp_path):
     context = make_context(200, **read_play_record(tmp_path).agent_kwargs())
     played = list(single(context, [Task("cave", 0, "")]))
     assert {(episode.score, episode.truncated) for episode in played} == {(10.0, "stopped")}
+
+
+@pytest.mark.parametrize(("returns", "temperature"), [(True, 0.1), (False, 1.0)])
+def test_table_plays_a_route_as_evaluation_does(returns, temperature):
+    train = {"return_to_states": returns, "temperature": 1.0, "eval_temperature": 0.1}
+    row = {"algorithms": ["grpo"], "environments": [CAVE], "models": ["mini"], "train": train}
+    [spec] = expand(Matrix(name="m", rows=[row]))
+    assert agent_kwargs_of(spec)["temperature"] == temperature
 
 
 def build(env=CAVE, **given):
