@@ -12,6 +12,8 @@ answer: >-
   adds {frozen prior - frozen prior, no tree @ PriorZero's parts}, and teaching {priorzero - frozen
   prior @ PriorZero's parts}. In Zork I exploration earns the points, and UniZero, PriorZero and
   Go-Explore tie at {unizero ~ priorzero ~ go-explore points @ Zork I (Zork1 r119)}.
+  With returns to reached states, the four RL methods learn a route worth {grpo | opmd | raft | r3l
+  points @ Zork I (Zork1 r119)} points.
 display_names:
   zeroshot: initial model
   frozen prior, no tree: prior + heads
@@ -29,9 +31,11 @@ tables:
     training: true
     column_notes:
       "Zork I*": >-
-        Release 119, fixed seed, 100 turns. RL starts from mini, which has seen no adventure, and
-        trains for at most 2,400 turns. The searches get 2,500, with directed exploration and rules
-        of thumb, and stop at training's best score. Only priorzero-ppo trains its prior, mini-prior.
+        Release 119, fixed seed, 100 turns. Every method learns one route, and stops at training's
+        best score. The searches train for 2,500 turns, with directed exploration and rules of
+        thumb; only priorzero-ppo trains its prior, mini-prior. RL takes about ten times the turns,
+        and starts from mini, which has seen no adventure. Its archive of states finds the route,
+        and the replay of the best episode teaches it.
       ALFWorld: >-
         New games in the rooms of training (valid_seen). Hand rule: the initial model with a bonus
         for the instruction's words, and a penalty on repeats.
@@ -210,6 +214,7 @@ adjust:
   - <<: *whole
     env: pz/Zork1-v0
     agent_kwargs: {choose: true, temperature: 0.1, max_new_tokens: 32}
+  - {algorithm: zeroshot, model: mini, env: pz/Zork1-v0, agent_kwargs: {template: recent}}
   - <<: *whole
     model: mini-shop
     agent_kwargs: {choose: true, temperature: 0.4, max_new_tokens: 32}
