@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import random
 import re
 
 from pz_bench.word_games import Crates, Opposite
@@ -19,5 +20,6 @@ def rename_word_task(task_id: str) -> str:
 
 @functools.cache
 def _draw_task_id(game: str, split: str, seed: str) -> str:
-    _, info = _GAMES[game](split).reset(seed=int(seed))
-    return str(info["task_id"])
+    # The id had the seed that `_start` gets, which `reset` derives from its own.
+    question = _GAMES[game](split)._draw_question(random.Random(int(seed)))
+    return f"{game}/{split}/{question.word}"

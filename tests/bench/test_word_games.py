@@ -8,6 +8,7 @@ from pz_bench import report
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.word_games import SPLITS, Crates, Opposite
 from pz_envs.errors import ConfigError
+from pz_envs.seeding import derive_seed
 
 
 @pytest.mark.parametrize(("game", "sizes"), [(Crates, [60, 24, 36]), (Opposite, [36, 14, 22])])
@@ -30,7 +31,7 @@ def test_old_cell_pairs_with_a_new_one(make_cell):
         episodes = (replace(e, task_id=name(e.env_seed)) for e in cell.episodes)
         return replace(cell, episodes=tuple(episodes))
 
-    old = play("a.py:Old", "Crates/test/{}".format)
+    old = play("a.py:Old", lambda seed: f"Crates/test/{derive_seed('knowledge', seed)}")
     new = play("b.py:New", lambda seed: Crates("test").reset(seed=seed)[1]["task_id"])
     [first], [second] = (row.scores for row in report.build([old, new], "s").rows)
     assert first == second
