@@ -34,10 +34,11 @@ tables:
       recur, and the intervals hold only for these words. The models are SmolLM2-Instruct; 135M has
       three seeds, and 360M one. The budgets are small and unequal, and ranks ignore them. PriorZero
       has the preset recommended: its warm start learns the training words, and then teaches the
-      model. The other four train the top eight layers for eight steps of 48 episodes, without a KL
-      term, and choose among the listed commands. Their one learning rate was tried on the dev
-      words, at 135M. R3L could read none of its short reflections and never retried, so its rows
-      measure only its loss. A CPU time may include about 15 seconds of start-up.
+      model. The other four train the top eight layers, without a KL term, and choose among the
+      listed commands. They take 32 steps of 48 episodes in Crates, and eight in Opposite. Their
+      rate and temperature were chosen on the dev words, at 135M; the teaching was tuned on both
+      games. R3L writes short reports, and retries every loss. A CPU time may include about 15
+      seconds of start-up.
   - title: A taught model in ALFWorld
     columns: [ALFWorld unseen]
     training: true

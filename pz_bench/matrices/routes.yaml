@@ -1,8 +1,28 @@
-# RL with `return_to_states` in five text adventures, in about one core-hour. It needs jericho, and:
+# RL with `return_to_states` in five adventures, in about 80 CPU-minutes. It needs jericho, and:
 #   pz-envs data get zork_mit jericho
 name: routes
 title: RL in text adventures
 question: Do GRPO, OPMD, RAFT and R3L learn a route through a text adventure?
+answer: >-
+  Yes. In Zork I, GRPO scores {grpo points @ Zork I (Zork1 r119)} points, and OPMD, RAFT and R3L {opmd
+  | raft | r3l points @ Zork I (Zork1 r119)}. Plain GRPO has {plain grpo points @ Zork I (Zork1
+  r119)} after as many turns. With the same settings, GRPO clearly beats random play in three of
+  four other games. In Ludicorp its seeds are too far apart.
+display_names: {Zork I (Zork1 r119): Zork I, zeroshot: initial model}
+tables:
+  - title: Zork I
+    columns: [Zork I*]
+    training: true
+    note: >-
+      Release 119. The settings were tuned on this game and on Detective, with other seeds. Each run
+      learns one route, and stops at training's best score. The archive of states finds that route,
+      and the replay of the best episode teaches it. "plain grpo" has neither, and does not stop.
+      Evaluation begins at the game's start, without the archive.
+      Turns of training include those that return to a state or shorten a route.
+  - title: Four adventures that nothing was tuned on
+    columns: [Deephome, Library, Ludicorp, Reverb]
+    training: true
+    note: The initial model, mini-prior, was taught on 30 other games.
 seeds: [11, 12, 13] # the settings were tuned with seeds below 10
 controls: [plain grpo]
 defaults:

@@ -130,7 +130,8 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     searched = {s.environment for s in shown if s.searched is not None and not s.imagined_steps}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
     remarks = (remark for remark in board.warnings if isinstance(remark, OtherDefaults))
-    routes = dict.fromkeys(board.short_names[s.environment] for s in shown if s.learned_route)
+    routes = [*dict.fromkeys(board.short_names[s.environment] for s in shown if s.learned_route)]
+    route_games = listed(routes, "games") if routes else ""
     tables = map(board.select, board.parts) if board.parts else [board]
     other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
     texts = (
@@ -142,9 +143,9 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
         ("No rank: the row lacks a column.", any(find_lacking(table.rows) for table in tables)),
         (f'"{NO_RESULT}" marks a score without episodes.', any(map(_has_no_result, shown))),
         (trained_on, is_trained_on),
-        *(
-            (f"In {name}, RL learns one route: the best that training found.", True)
-            for name in routes
+        (
+            f"In {route_games}, RL learns one route: the best that training found.",
+            bool(routes),
         ),
         (
             f"{CHANGED.capitalize()}: it did so while it was scored; its warning has the remedy.",
