@@ -3,6 +3,17 @@
 name: backends
 title: pz's learner beside TRL's
 question: Do GRPO, OPMD, RAFT and R3L learn alike with both backends?
+answer: >-
+  Yes. Each method ties with itself: GRPO at {grpo, pz ~ grpo, trl @ Math} % in Math, and at {grpo, pz
+  ~ grpo, trl @ ALFWorld} % in ALFWorld.
+tables:
+  - title: Four methods with both backends
+    columns: [Math, ALFWorld]
+    training: true
+    note: >-
+      Both backends get the same rows and compute the same gradient, so their runs hardly part. In
+      Math, TRL's forward pass computes the log-probs. In ALFWorld, whole commands are scored by
+      pz's code on TRL's model, and the weights end up identical.
 seeds: [0, 1, 2]
 defaults:
   train: {preset: none, schedule: linear, warmup_updates: 2, save_every: 100, verdict_episodes: 0}
