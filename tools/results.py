@@ -130,7 +130,7 @@ def find_strongest(entry: Entry, board: Leaderboard, column: Environment) -> Row
 
 
 def write_summary(summary: Entry, language: str) -> str:
-    """Return a part of a README, with its figures and its table of means."""
+    """Return a result in prose, with its figures and its table of means."""
     board, columns = read_board(summary["suite"]), summary.get("columns", {})
     lines = [["", *columns.values()], ["---", *["---:"] * len(columns)]]
     for label, names in summary.get("rows", {}).items():
@@ -159,13 +159,17 @@ def pages() -> dict[Path, str]:
     stored = sorted(path.name.removesuffix(".tar.xz") for path in ROOT.glob("leaderboards/*.xz"))
     first, *main = (suite for suite in LIST["main"] if suite in stored)
     studies = [suite for suite in stored if suite not in LIST["main"]]
+    readme = [summary for summary in LIST["summaries"] if "page" not in summary]
     parts = {
-        "README.md": [write_summary(summary, "en") for summary in LIST["summaries"]],
-        "README.zh.md": [write_summary(summary, "zh") for summary in LIST["summaries"]],
+        "README.md": [write_summary(summary, "en") for summary in readme],
+        "README.zh.md": [write_summary(summary, "zh") for summary in readme],
         "leaderboards/README.md": [write_main_table(first), write_links(main)],
         "leaderboards/studies/README.md": [write_links(studies)],
         **{page: [write_questions(entries)] for page, entries in questions.items()},
     }
+    for summary in LIST["summaries"]:
+        if "page" in summary:
+            parts[summary["page"]].append(write_summary(summary, "en"))
     return {ROOT / name: _fill(ROOT / name, part) for name, part in parts.items()}
 
 

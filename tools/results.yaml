@@ -2,9 +2,10 @@
 # Write no measured figure here: all are read from leaderboards/SUITE.json.
 
 # The pages in leaderboards/, whose README shows the first. All others are studies.
-main: [grid, models, from-rewards, priorzero]
+main: [grid, models, from-rewards, priorzero, routes]
 
-# The READMEs' results, in their order there.
+# Results in prose, in their order on their page.
+#   page: a page of the manual, where it follows the questions; by default both READMEs.
 #   text: by language. It may have {table}, and figures such as {ROW @ COLUMN}.
 #   columns: the suite's headings, with those to show.
 #   rows: the suite's labels, with their names by language.
@@ -31,31 +32,48 @@ summaries:
       en: |
         {table}
 
-        [`--matrix grid`](leaderboards/grid.md): means of three seeds. Except in Zork, models of 1 M weights first imitated a teacher, a weak one in the last three games.
-        UniZero starts from scratch. ALFWorld's hand rule steers the initial model.
-        pz adds learned heads and a loop penalty to PriorZero. They earn most of its gain, and MCTS nothing measurable.
-        Zork is scored in its training game, where directed exploration, which RL lacks, earns the points.
-        The first four games list their commands. In the others, PriorZero samples nine replies, and RL gets 24 times the episodes. In math and Zork, R3L never retries.
+        Scores are means of three seeds, from [`--matrix grid`](leaderboards/grid.md). The initial models have about a million weights.
+        Except in Zork I, they first imitated a scripted player of the game, a weak one in the last three columns. UniZero has no language model.
+        A hand rule is a short script; in ALFWorld it steers the initial model.
+
+        - Most of PriorZero's gain comes from two additions of pz: a learned advantage estimate, and a penalty on repeated commands. MCTS adds nothing measurable.
+        - Zork I is trained and scored in the same game, so the agents learn a route. [Returning to reached states](docs/algorithms/language-models.md#one-fixed-game), as in Go-Explore, finds it.
+        - In Countdown and math, PriorZero picks among nine replies. The RL methods train on 24 times as many episodes.
+        - Overall, the four RL methods tie. R3L's retries add nothing measurable with such small models.
       zh: |
         {table}
 
-        [`--matrix grid`](leaderboards/grid.md)：三个随机种子的均值；初始模型约有一百万个参数，除 Zork 外均先模仿过教师，后三个游戏的教师较弱；UniZero 从零开始。ALFWorld 的手写规则作用于初始模型。PriorZero 的提升主要来自 pz 添加的预测头和循环惩罚，MCTS 没有可测的贡献。Zork 在训练所用的同一个游戏中评分，分数来自定向探索，而 RL 没有这种探索。前四个游戏列出可用命令；在其余两个中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。在数学题和 Zork 中，R3L 从不重试。
+        分数是三个随机种子的均值，来自 [`--matrix grid`](leaderboards/grid.md)。初始模型约有一百万个参数，除 Zork I 外都先模仿过该游戏的脚本玩家，后三列的脚本玩家较弱。UniZero 没有语言模型。手写规则是简短的脚本；在 ALFWorld 中它作用于初始模型。
+
+        - PriorZero 的提升主要来自 pz 添加的两项：学到的优势估计，以及对重复命令的惩罚。MCTS 没有可测的贡献。
+        - Zork I 在同一个游戏中训练和评分，所以智能体学到的是一条路线。这条路线靠像 Go-Explore 那样[回到已到达的状态](docs/algorithms/language-models.md#one-fixed-game)找到。
+        - 在 Countdown 和数学题中，PriorZero 从九个回答中挑选。RL 方法的训练局数是它的 24 倍。
+        - 总体上四种 RL 方法不分上下。对这么小的模型，R3L 的重试没有可测的贡献。
   - suite: from-rewards
     text:
       en: |
-        **Warm start.** This linear policy is pz's addition to PriorZero. Designed on ALFWorld, it learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
+        [More results](docs/results.md#learning-from-rewards-alone), without any imitation of an expert:
+
+        - In ALFWorld's unseen rooms, a linear policy that learns from rewards wins {warm start alone @ ALFWorld unseen} %. PriorZero takes it as its prior in a new game.
+        - In the same rooms, SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % after distillation from such a policy, and {SmolLM2 untaught @ ALFWorld unseen} % before.
+        - In Sokoban with one box, PriorZero wins {priorzero @ Sokoban 6×6} % by searching in its learned world model. A longer blind search in it wins {blind, 256 @ Sokoban 6×6} %, and no search {no search @ Sokoban 6×6} %.
+      zh: |
+        [更多结果](docs/results.md#learning-from-rewards-alone)，均不模仿任何专家：
+
+        - 在 ALFWorld 未见过的房间里，只从奖励学习的线性策略胜率为 {warm start alone @ ALFWorld unseen} %。在新游戏中，PriorZero 以它为先验。
+        - 在同样的房间里，SmolLM2-135M 从这种策略蒸馏后胜率为 {SmolLM2 taught @ ALFWorld unseen} %，蒸馏前为 {SmolLM2 untaught @ ALFWorld unseen} %。
+        - 在单箱 Sokoban 中，PriorZero 在学到的世界模型中搜索时胜率为 {priorzero @ Sokoban 6×6} %；在其中做更长的盲目搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
+  - suite: from-rewards
+    page: docs/results.md
+    text:
+      en: |
+        **[The warm start](docs/algorithms/warm-start.md)** is pz's addition to PriorZero. Designed on ALFWorld, it learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
         templated goals, listed commands and 50 turns. With human goals it wins {warm start alone @ ALFWorld, human goals} %.
 
-        **Pretrained model.** Taught by a linear policy [with hindsight labels](docs/guides/priorzero.md#teach-a-model-without-demonstrations), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % with templated goals and no list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
+        **A pretrained model.** Taught by a linear policy [with hindsight labels](docs/algorithms/warm-start.md#lessons), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % with templated goals and no list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
 
         **Search.** Planning in pz's text world model wins {priorzero @ Sokoban 6×6} % of new one-box 6×6 rooms in Sokoban, where it was tuned. The same run
         wins {blind, 256 @ Sokoban 6×6} % with a longer blind search, and {no search @ Sokoban 6×6} % with none. UniZero's latent model wins {latent model @ Sokoban 6×6} %.
-      zh: |
-        **热启动。** 这个线性策略是 pz 为 PriorZero 添加的，在 ALFWorld 上设计，[只靠奖励](leaderboards/from-rewards.md)就能赢下其未见游戏的 {warm start alone @ ALFWorld unseen} %；条件是模板生成的目标、列出的命令和 50 个回合。换成人写的目标后，胜率为 {warm start alone @ ALFWorld, human goals} %。
-
-        **预训练模型。** 由线性策略[用事后重标注（hindsight）教学](docs/guides/priorzero.md#teach-a-model-without-demonstrations)后，SmolLM2-135M 在模板目标下不看命令列表的胜率为 {SmolLM2 taught @ ALFWorld unseen} %；教学前为 {SmolLM2 untaught @ ALFWorld unseen} %。
-
-        **搜索。** 在 pz 的文本世界模型中做规划，能赢下 Sokoban 6×6 单箱新房间的 {priorzero @ Sokoban 6×6} %；它曾在该游戏上调参。同一次训练改用更长的盲目搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索为 {no search @ Sokoban 6×6} %。UniZero 的隐空间模型为 {latent model @ Sokoban 6×6} %。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
@@ -86,6 +104,13 @@ questions:
     column: Crates
     not_controls: [taught model · 135M, taught model · 360M, teacher · 360M]
     answer: Yes. The run chooses its taught model as its agent. The game was written for pz.
+  - suite: models
+    question: Does GRPO use what SmolLM2-135M knows?
+    game: Crates, with new words
+    row: grpo · 135M
+    column: Crates
+    not_controls: [taught model · 135M, taught model · 360M, teacher · 360M]
+    answer: Yes, about as well as PriorZero. It needs settings that keep it exploring.
   - suite: from-rewards
     question: Does MCTS earn points?
     game: Sokoban in new rooms
@@ -96,13 +121,19 @@ questions:
   - suite: grid
     question: Which method learns what?
     game: Six environments
-    answer: PriorZero learns five games with new tasks, and RL four, but neither clearly beats a hand rule, where there is one. Directed exploration learns Zork I.
+    answer: PriorZero learns five games with new tasks, and RL four, but neither clearly beats a hand rule, where there is one. In Zork I, all methods learn a route by returning to reached states.
   - suite: grid
     question: Does PriorZero improve on its language model?
     game: ALFWorld
     row: priorzero
     column: ALFWorld
     answer: Yes, by its heads and its loop penalty. MCTS and the teaching add nothing measurable to them here.
+  - suite: routes
+    question: Does GRPO learn a text adventure?
+    game: Zork I
+    row: grpo
+    column: Zork I (Zork1 r119)
+    answer: Yes, one route, by returns to reached states and replay. So do OPMD, RAFT and R3L.
   - suite: priorzero
     question: Does PriorZero learn a text adventure?
     game: Zork I
@@ -163,6 +194,11 @@ questions:
     column: 6 keys, correction
     controls: {grpo with partial rewards: GRPO with partial rewards}
     answer: It beats learning from wins alone. Partial rewards do about as well.
+  - suite: backends
+    page: benchmarks/README.md
+    question: Do pz's learner and `backend=trl` learn alike?
+    game: Math and ALFWorld
+    answer: Yes. No method's two rows are clearly apart.
   - suite: any-game
     page: docs/algorithms/planner.md
     question: Does the planner learn a puzzle from scratch?
