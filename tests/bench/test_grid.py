@@ -45,7 +45,7 @@ def test_only_unizero_without_a_list_cannot_run_and_columns_have_their_budgets()
     assert refused(cells) == {("unizero", "pz/Countdown-v0"), ("unizero", "pz/Math-v0")}
     runs = [(spec.env, training_settings(spec)) for spec in cells if spec.trains and spec.model]
     budgets = {(env, run.steps * run.groups_per_step * run.group_size) for env, run in runs}
-    assert sorted(episodes for _, episodes in budgets) == [24, 192, *[320] * 4, 768, 7680, 7680]
+    assert sorted(episodes for _, episodes in budgets) == [192, *[320] * 4, 768, 1296, 7680, 7680]
 
 
 @pytest.mark.slow
