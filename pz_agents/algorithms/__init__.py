@@ -110,6 +110,11 @@ def base_name(name: str) -> str:
     return next(bases, "ppo" if algorithm.critic else "grpo")
 
 
+def learns_from_rewards(name: str) -> bool:
+    """Return whether an algorithm learns from rewards, and not from an expert or a teacher."""
+    return not imitates(name) and base_name(name) != "distill"
+
+
 def imitates(name: str) -> bool:
     """Return whether an algorithm learns from what others said: those in ``sft.py`` do.
 

@@ -52,13 +52,13 @@ class Learner:
     def __init__(
         self, spec: str, model: LanguageModel | None, kwargs: Mapping[str, Any], seed: int = 0
     ) -> None:
-        if model is not None and "model" not in list_parameters(load_object(spec)):
+        self._target = load_object(spec)
+        if model is not None and "model" not in list_parameters(self._target):
             raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model.name} out")
         self.model, self.name, self._kwargs = model, spec, kwargs
         self.batched_model: Any = model
         if model is not None and not isinstance(model, _RecordingModel):
             self.batched_model = _RecordingModel(model, Sampling())
-        self._target = load_object(spec)
         self._in_eval_mode: weakref.WeakSet[Any] = weakref.WeakSet()
         self.blank = self._make_blank(seed)
         if missing := list_missing_methods(self.blank):

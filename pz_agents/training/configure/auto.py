@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import base_name, imitates
+from pz_agents.algorithms import imitates, learns_from_rewards
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
@@ -170,7 +170,7 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
 
 def _needs_exploration(settings: TrainSettings, probes: Sequence[Probe]) -> bool:
     """Return whether `recommended` trains a new chat model by RL, and every reply is a choice."""
-    if imitates(settings.algorithm) or base_name(settings.algorithm) == "distill":
+    if not learns_from_rewards(settings.algorithm):
         return False
     if not (names_recommended(settings.preset) and suits_native(settings.model)):
         return False

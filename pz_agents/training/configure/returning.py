@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import base_name, imitates
+from pz_agents.algorithms import learns_from_rewards
 from pz_agents.training.configure.cases import Start, explain, list_games
 from pz_agents.training.configure.env_probe import probe_one_game
 from pz_agents.training.configure.origins import Source
@@ -26,7 +26,7 @@ def find_obstacle(given: Mapping[str, Any], *, probes: bool = True) -> str | Non
     With ``probes`` its game is played briefly.
     """
     algorithm, games = str(given.get("algorithm", "grpo")), list_games(given, "")
-    if imitates(algorithm) or base_name(algorithm) == "distill":
+    if not learns_from_rewards(algorithm):
         return "the algorithm does not learn from rewards"
     if given.get("agent", "zeroshot") != "zeroshot":
         return "only the agent `zeroshot` can replay an episode"

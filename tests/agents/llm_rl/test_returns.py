@@ -233,6 +233,7 @@ def test_unfit_game_trains_as_before_and_says_why(micro, tmp_path, caplog, env, 
 def test_recommended_run_learns_the_route(tmp_path, seed, expect):
     train(build(steps=27, max_turns=24, eval_episodes=4, verdict_episodes=0, seed=seed), tmp_path)
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]
+    assert last["archive/best_score"] == 40
     expect(last["eval_success"], ">=", 0.75)
     assert last["eval_turns"] >= len(ROUTE)
     assert pz_agents.load_agent(str(tmp_path)).template.name == "recent"
