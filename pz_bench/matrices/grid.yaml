@@ -214,7 +214,6 @@ adjust:
   - <<: *whole
     env: pz/Zork1-v0
     agent_kwargs: {choose: true, temperature: 0.1, max_new_tokens: 32}
-  - {algorithm: zeroshot, model: mini, env: pz/Zork1-v0, agent_kwargs: {template: recent}}
   - <<: *whole
     model: mini-shop
     agent_kwargs: {choose: true, temperature: 0.4, max_new_tokens: 32}
@@ -224,3 +223,4 @@ adjust:
   - <<: *whole
     model: mini-math
     agent_kwargs: {choose: false, temperature: 0.0, max_new_tokens: 20}
+  - {algorithm: zeroshot, model: mini, env: pz/Zork1-v0, agent_kwargs: {template: recent}}

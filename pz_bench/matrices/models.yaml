@@ -113,10 +113,10 @@ rows:
 adjust:
   - {env: "*:Crates", column_label: Crates}
   - {env: "*:Opposite", column_label: Opposite}
+  # Reports in JSON would take most of the matrix's CPU time.
+  - algorithm: r3l
+    train: {options: {fill_groups: true, retry_losses: true, report: short, reflection_tokens: 64}}
   # The untrained models win most of Opposite, so a short run is enough.
   - algorithm: "[gor]*"
     env: "*:Opposite"
     train: {temperature: 1.5, steps: 8, learning_rate: 3.0e-4, warmup_updates: 0}
-  # Reports in JSON would take most of the matrix's CPU time.
-  - algorithm: r3l
-    train: {options: {fill_groups: true, retry_losses: true, report: short, reflection_tokens: 64}}
