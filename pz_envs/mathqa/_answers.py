@@ -127,7 +127,7 @@ def grade_own(grader: Grader, gold: str, answer: str, question: str = "") -> Ver
         return Verdict(wanted == given, "text")  # `007` is a code, and `0011` is not `11`
     if is_number(gold):
         judge = _EXACT if given.isalnum() else grader  # `33Nf` is no product equal to `33fN`
-        return judge.grade(gold, _with_decimal_point(given) or answer)
+        return judge.grade(gold, _with_decimal_point(given) or answer, question)
     if _with_decimal_point(wanted) == given:
         return _RIGHT
     if len(split_values(wanted).items) > 1:
@@ -137,7 +137,7 @@ def grade_own(grader: Grader, gold: str, answer: str, question: str = "") -> Ver
             return _grade_list(grader, wanted, value, question)
         return verdict
     if is_formula(wanted) or re.fullmatch(r"\$[^$]+\$", gold):
-        return grader.grade(gold, answer)
+        return grader.grade(gold, answer, question)
     is_code = re.fullmatch(r"[\w ]+", given) and not re.fullmatch(r"[0-9]* ?\D(?: \D+)?", given)
     return grader.grade(gold, answer) if is_monomial(wanted) and not is_code else _WRONG
 

@@ -2,7 +2,8 @@
 
 A sentence gives one value or none. The value is chosen without a look at the gold answer, so a
 reply gains nothing by naming more of them. A sentence with different values has no answer, nor has
-one that doubts, denies or bounds its value. A calculation stands for its result.
+one that doubts, denies or bounds its value. A calculation stands for its result. A quantity that
+the question gives is no second value: "In 5 weeks she spends $235" answers 235.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ def read_stated(answer: str) -> str | None:
     return stated[0] if is_clear else None
 
 
-def read_value(answer: str, *, is_number: bool) -> str | None:
+def read_value(answer: str, *, is_number: bool, question: str = "") -> str | None:
     """Return the one value that the end of ``answer`` states, with its unit; else None.
 
     The end begins at the first sentence that says "answer is", or else at the last with a value.
@@ -80,6 +81,7 @@ def read_value(answer: str, *, is_number: bool) -> str | None:
     Args:
         answer: one or more sentences.
         is_number: a number is asked for. Then ``f(2)`` only names what the value is of.
+        question: what was asked.
     """
     answer = _FACTORIAL.sub(" factorial", _BOLD.sub("", answer)).strip()
     sentences = [_NUMBERING.sub("", s) for s in _END.split(_NUMBERING.sub("", answer))]
@@ -91,8 +93,17 @@ def read_value(answer: str, *, is_number: bool) -> str | None:
     text = " ".join(tokens)
     if any(words.search(text) for words in (_DOUBT, _CHANGED_VALUE, _SPELLED_VALUE, OTHER_NO_UNIT)):
         return None
+    formulas = _find_formulas(tokens)
+    value = _read_only_value(formulas, is_number=is_number)
+    if value is None and len(formulas) > 1:
+        return _read_only_value(_drop_givens(formulas, question), is_number=is_number)
+    return value
+
+
+def _read_only_value(formulas: list[tuple[str, list[str]]], *, is_number: bool) -> str | None:
+    """Return the value of the formulas, with its unit; None if they have none or several."""
     values: dict[object, str] = {}
-    for formula, words in _find_formulas(tokens):
+    for formula, words in formulas:
         result = _find_result(formula)
         if result is None:
             return None
@@ -102,6 +113,27 @@ def read_value(answer: str, *, is_number: bool) -> str | None:
         elif not (is_number and _NAME.match(result) and not _RELATION.search(result)):
             values[result] = result
     return next(iter(values.values())) if len(values) == 1 else None
+
+
+def _drop_givens(
+    formulas: list[tuple[str, list[str]]], question: str
+) -> list[tuple[str, list[str]]]:
+    """Return the formulas without those that the question has too, with the same unit.
+
+    One stays if another formula has that unit, since either of them may be the answer.
+    """
+    asked = _find_formulas(_split_tokens(question))
+    givens = {(formula, _read_first_unit(words)) for formula, words in asked}
+    units = [_read_first_unit(words) for _, words in formulas]
+    return [
+        (formula, words)
+        for (formula, words), unit in zip(formulas, units, strict=True)
+        if not (unit and units.count(unit) == 1 and (formula, unit) in givens)
+    ]
+
+
+def _read_first_unit(words: list[str]) -> frozenset[str] | None:
+    return read_unit(" " + words[0].rstrip(",.:;!?")) if words else None
 
 
 def _split_tokens(text: str) -> list[str]:

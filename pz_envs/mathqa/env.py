@@ -179,7 +179,7 @@ class MathEnv(TextEnv):
             if self._is_own_file:
                 verdict = grade_own(self._grader, gold, command, problem.text)
             else:
-                verdict = self._grader.grade(gold, command)
+                verdict = self._grader.grade(gold, command, problem.text)
             if verdict.right:
                 break
         return verdict

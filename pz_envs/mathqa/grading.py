@@ -77,8 +77,8 @@ class Grader:
     def __init__(self, *, exact: bool = False) -> None:
         self._judge = None if exact else SharedJudge()
 
-    def grade(self, gold: str, answer: str) -> Verdict:
-        """Compare ``answer`` with ``gold``.
+    def grade(self, gold: str, answer: str, question: str = "") -> Verdict:
+        """Compare ``answer`` with ``gold``. A sentence may repeat quantities of ``question``.
 
         Raises:
             ConfigError: step 3 is needed and math-verify is not installed.
@@ -93,7 +93,7 @@ class Grader:
             return verdict
         wants_number = is_number(gold)
         if wants_number or (_MAY_BE_NUMBER.search(gold) and not is_sentence(gold)):
-            value = read_value(answer, is_number=wants_number)
+            value = read_value(answer, is_number=wants_number, question=question)
             verdict = Verdict(False, "none") if value is None else self._grade_whole(gold, value)
             return Verdict(False, "unclear") if verdict.how == "none" else verdict
         stated = read_stated(answer)

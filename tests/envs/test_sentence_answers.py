@@ -100,6 +100,42 @@ def test_hedge_is_not_paid(sentence):
     assert not any(GRADER.grade(gold, sentence).right for gold in ("80", "85", "90"))
 
 
+QUESTION = "A tank has 80 liters and 85 more come. Its 2 pumps run for 3 hours. What is left?"
+
+
+@pytest.mark.parametrize(
+    "sentence",
+    [
+        "So, after 3 hours, the tank holds {} liters.",
+        "The tank holds {} liters after 3 hours.",
+        "The 2 pumps leave 30 + 60 = {} liters after 3 hours.",
+    ],
+)
+def test_sentence_may_repeat_the_question(sentence):
+    assert is_right_answer("90", sentence.format(90), QUESTION)
+    assert not is_right_answer("90", sentence.format(91), QUESTION)
+    assert not is_right_answer("3", sentence.format(90), QUESTION)
+
+
+@pytest.mark.parametrize(
+    "sentence",
+    [
+        "It is 2, 3, 80, 90.",
+        "It is 3 and 90.",
+        "It holds 80 liters, 90 liters.",
+        "It holds 90 liters after 2 hours.",
+        "It takes 3 hours or 90 minutes.",
+        "It has 2 pumps for 3 hours.",
+    ],
+)
+def test_hedge_with_the_questions_numbers_is_not_paid(sentence):
+    assert not any(is_right_answer(gold, sentence, QUESTION) for gold in ("2", "3", "80", "90"))
+
+
+def test_quantity_of_the_question_can_be_the_answer():
+    assert is_right_answer("3", "So it takes 3 hours.", QUESTION)
+
+
 @pytest.mark.parametrize(
     ("gold", "sentence", "right"),
     [
@@ -128,7 +164,7 @@ def test_sentence_with_other_kinds_of_answers(gold, sentence, right):
 def test_unclear_sentence_is_invalid_and_a_wrong_one_is_valid(game, tmp_path):
     pytest.importorskip("math_verify")
     path = tmp_path / "tank.jsonl"
-    path.write_text(json.dumps({"question": "30 liters and 60 more?", "answer": "90"}))
+    path.write_text(json.dumps({"question": "30 liters and 60 more in 3 days?", "answer": "90"}))
     if game == "math":
         env = make_env("pz/GSM8K-v0", path=str(path), split="all")
     else:
@@ -138,10 +174,11 @@ def test_unclear_sentence_is_invalid_and_a_wrong_one_is_valid(game, tmp_path):
         for ending in (
             "It has 90 liters.",
             "It has 80 liters.",
+            "In 3 days it has 90.",
             "In 2 days it has 90.",
             "No idea.",
         ):
             env.reset(seed=0)
             _, reward, _, _, info = env.step(f"30 + 60 = 90.\n\n{ending}")
             graded.append((reward, info["valid"]))
-    assert graded == [(1, True), (0, True), (0, False), (0, False)]
+    assert graded == [(1, True), (0, True), (1, True), (0, False), (0, False)]
