@@ -2,21 +2,23 @@
 
 A sentence gives one value or none. The value is chosen without a look at the gold answer, so a
 reply gains nothing by naming more of them. A sentence with different values has no answer, nor has
-one that doubts, denies or bounds its value. A calculation stands for its result. A quantity that
-the question gives is no second value: "In 5 weeks she spends $235" answers 235.
+one that doubts, denies or bounds its value. A calculation stands for its result. Neither a
+quantity of the question nor a number in the subject is a second value: "In 5 weeks she spends 235"
+and "The product of 5 and 47 is 235" both answer 235.
 """
 
 from __future__ import annotations
 
 import re
-from itertools import groupby
+from itertools import groupby, pairwise
 
 from pz_envs.mathqa._numbers import read_number
 from pz_envs.mathqa._units import OTHER_NO_UNIT, read_unit
 from pz_envs.mathqa._words import TEXT_COMMAND, is_word
 from pz_envs.notation import plain
 
-_END = re.compile(r"(?<=[.!?])\s+(?=[A-Z])")
+_END = re.compile(r"(?<=[.!?])\s+(?=[A-Z])|, so (?=[^.]*=)")
+"""Ends a sentence, or the premises of a calculation."""
 _LEAD = re.compile(r"\banswer(?: is\b:?|:) ?", re.IGNORECASE)
 _NUMBERING = re.compile(r"^(?:[-*#>]+ )?(?:(?i:step) [0-9]+[.:]|[0-9]+[.)](?= [A-Z]))|^[-*#>]+ ")
 _BOLD = re.compile(r"(?<![\w)])\*\*|\*\*(?![\w(])")  # not the power in 2**3
@@ -32,7 +34,8 @@ _EQUALS = re.compile(r"(?<![<>!])=|≈|\\approx")
 _NAME = re.compile(r"[A-Za-z]'?[(_^]")
 _RELATION = re.compile(r"[<>≤≥≠]|\\[lgn]eq?\b")
 _DOUBT = re.compile(
-    r"\?|\b(?:or|nor|either|maybe|perhaps|possibl[ey]|probably|might|(?:may|could) (?:also )?be"
+    r"\?|\b(?:or|nor|either|maybe|perhaps|possibly|probably|might|(?:may|could) (?:also )?be"
+    r"|(?:is|are|also|a|one|another) possible"
     r"|alternatively|otherwise|unless|guess|think|sure|unsure|wrong|incorrect|false|untrue)\b",
     re.IGNORECASE,
 )
@@ -89,15 +92,17 @@ def read_value(answer: str, *, is_number: bool, question: str = "") -> str | Non
     valued = [index for index, sentence in enumerate(sentences) if _VALUE.search(sentence)]
     if not valued or answer.rstrip(" *").endswith(":"):
         return None
-    tokens = _split_tokens(" ".join(sentences[min([*leads, valued[-1]]) :]))
+    start = min([*leads, valued[-1]])
+    tokens = _split_tokens(" ".join(sentences[start:]))
     text = " ".join(tokens)
     if any(words.search(text) for words in (_DOUBT, _CHANGED_VALUE, _SPELLED_VALUE, OTHER_NO_UNIT)):
         return None
     formulas = _find_formulas(tokens)
     value = _read_only_value(formulas, is_number=is_number)
-    if value is None and len(formulas) > 1:
-        return _read_only_value(_drop_givens(formulas, question), is_number=is_number)
-    return value
+    if value is not None or len(formulas) < 2 or start < valued[-1]:
+        return value
+    stated = _drop_givens(_find_formulas(_drop_subject(tokens)), question)
+    return _read_only_value(stated, is_number=is_number)
 
 
 def _read_only_value(formulas: list[tuple[str, list[str]]], *, is_number: bool) -> str | None:
@@ -113,6 +118,16 @@ def _read_only_value(formulas: list[tuple[str, list[str]]], *, is_number: bool) 
         elif not (is_number and _NAME.match(result) and not _RELATION.search(result)):
             values[result] = result
     return next(iter(values.values())) if len(values) == 1 else None
+
+
+def _drop_subject(tokens: list[str]) -> list[str]:
+    """Return what follows the only "is" before a formula; all tokens if there is no such one."""
+    verbs = [
+        index
+        for index, (token, following) in enumerate(pairwise(tokens))
+        if token in ("is", "is:") and not _is_word(following)
+    ]
+    return tokens[verbs[0] + 1 :] if len(verbs) == 1 else tokens
 
 
 def _drop_givens(
