@@ -7,6 +7,14 @@ question: How much of DAPO-Math, GSM8K and MATH-500 do small pretrained models s
 seeds: [0] # decoding is greedy
 controls: [most frequent answer]
 published:
+  - system: SmolLM2-1.7B-Instruct, zero-shot
+    source: &paper >-
+      MobileLLM-R1 (Zhao et al. 2025, arXiv 2509.24945), on the whole test sets. Its script samples
+      up to 30,000 tokens at temperature 0.6, and has Qwen2.5-Math's grader
+    scores: {GSM8K: 41.8, MATH-500: 19.2}
+  - system: SmolLM2-360M-Instruct, zero-shot
+    source: *paper
+    scores: {GSM8K: 8.1, MATH-500: 3.4}
   - system: SmolLM2-1.7B-Instruct, 5-shot
     source: &card SmolLM2's model cards, with five examples in the prompt, scored by lighteval
     scores: {GSM8K: 48.2}
