@@ -132,7 +132,8 @@ def find_strongest(entry: Entry, board: Leaderboard, column: Environment) -> Row
 def write_summary(summary: Entry, language: str) -> str:
     """Return a result in prose, with its figures and its table of means."""
     board, columns = read_board(summary["suite"]), summary.get("columns", {})
-    lines = [["", *columns.values()], ["---", *["---:"] * len(columns)]]
+    headings = (names[language] for names in columns.values())
+    lines = [["", *headings], ["---", *["---:"] * len(columns)]]
     for label, names in summary.get("rows", {}).items():
         means = (write_mean(board, label, column) for column in columns)
         lines.append([names.get(language, names["en"]), *means])

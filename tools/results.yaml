@@ -7,17 +7,29 @@ main: [grid, models, from-rewards, priorzero, routes]
 # Results in prose, in their order on their page.
 #   page: a page of the manual, where it follows the questions; by default both READMEs.
 #   text: by language. It may have {table}, and figures such as {ROW @ COLUMN}.
-#   columns: the suite's headings, with those to show.
+#   columns: the suite's headings, with those to show, by language.
 #   rows: the suite's labels, with their names by language.
 summaries:
   - suite: grid
     columns:
-      Zork I (Zork1 r119): Zork I, release 119<br><sub>points of 350</sub>
-      ALFWorld: ALFWorld seen<br><sub>% won</sub>
-      WebShop-1000: WebShop-1000<br><sub>% score</sub>
-      ScienceWorld: ScienceWorld, 1 task of 30<br><sub>% score</sub>
-      Countdown: Countdown, 3 numbers ≤20<br><sub>% solved</sub>
-      Math: Easy generated math<br><sub>% solved</sub>
+      Zork I (Zork1 r119):
+        en: Zork I<br><sub>points of 350</sub>
+        zh: Zork I<br><sub>得分，满分 350</sub>
+      ALFWorld:
+        en: ALFWorld, known rooms<br><sub>% won</sub>
+        zh: ALFWorld，见过的房间<br><sub>胜率 %</sub>
+      WebShop-1000:
+        en: WebShop, 1,000 products<br><sub>% score</sub>
+        zh: WebShop，1,000 件商品<br><sub>得分 %</sub>
+      ScienceWorld:
+        en: ScienceWorld, one of its 30 tasks<br><sub>% score</sub>
+        zh: ScienceWorld，30 个任务之一<br><sub>得分 %</sub>
+      Countdown:
+        en: Countdown, 3 numbers ≤20<br><sub>% solved</sub>
+        zh: Countdown，3 个 ≤20 的数<br><sub>解出 %</sub>
+      Math:
+        en: Easy generated math<br><sub>% solved</sub>
+        zh: 生成的简单数学题<br><sub>解出 %</sub>
     rows:
       unizero: {en: UniZero}
       priorzero: {en: PriorZero}
@@ -32,37 +44,43 @@ summaries:
       en: |
         {table}
 
-        Scores are means of three seeds, from [`--matrix grid`](leaderboards/grid.md). The initial models have about a million weights.
-        Except in Zork I, they first imitated a scripted player of the game, a weak one in the last three columns. UniZero has no language model.
-        A hand rule is a short script; in ALFWorld it steers the initial model.
+        Scores are means of three seeds. [The page of `grid`](leaderboards/grid.md) has their intervals, which are wide in Zork I. In the first four games,
+        agents choose among listed commands; UniZero has no language model, and plays only those. A hand rule is a short script, which in ALFWorld
+        re-ranks the initial model's commands.
 
-        - Most of PriorZero's gain comes from two additions of pz: a learned advantage estimate, and a penalty on repeated commands. MCTS adds nothing measurable.
-        - Zork I is trained and scored in the same game, so the agents learn a route. [Returning to reached states](docs/algorithms/language-models.md#one-fixed-game), as in Go-Explore, finds it.
-        - In Countdown and math, PriorZero picks among nine replies. The RL methods train on 24 times as many episodes.
-        - Overall, the four RL methods tie. R3L's retries add nothing measurable with such small models.
+        The initial models have about a million weights. Except in Zork I, they first imitated a scripted player: in the last three games a weak one,
+        to leave room for RL.
+
+        - Outside Zork I, most of PriorZero's gain comes from two things that pz adds to the paper's method: a learned advantage estimate, and a penalty on repeated commands. MCTS adds nothing measurable.
+        - Zork I is trained and scored in the same game, so the agents memorise one route. They find it by [returning to saved states](docs/algorithms/language-models.md#one-fixed-game), as in Go-Explore.
+        - Budgets differ. In Countdown and math, PriorZero picks the best of nine replies; the RL methods reply once, but train on 24 times as many episodes. In Zork I they get about ten times the turns.
+        - The four RL methods tie overall, and gain nothing in WebShop. No method clearly beats a hand rule. R3L's retries do not help here; they do [in a game built for them](docs/algorithms/language-models.md#r3l).
       zh: |
         {table}
 
-        分数是三个随机种子的均值，来自 [`--matrix grid`](leaderboards/grid.md)。初始模型约有一百万个参数，除 Zork I 外都先模仿过该游戏的脚本玩家，后三列的脚本玩家较弱。UniZero 没有语言模型。手写规则是简短的脚本；在 ALFWorld 中它作用于初始模型。
+        分数是三个随机种子的均值。置信区间见 [`grid` 的页面](leaderboards/grid.md)，在 Zork I 中区间很宽。在前四个游戏中，智能体从列出的命令中选择；UniZero 没有语言模型，只能玩这四个。手写规则是简短的脚本，在 ALFWorld 中它对初始模型的命令重新排序。
 
-        - PriorZero 的提升主要来自 pz 添加的两项：学到的优势估计，以及对重复命令的惩罚。MCTS 没有可测的贡献。
-        - Zork I 在同一个游戏中训练和评分，所以智能体学到的是一条路线。这条路线靠像 Go-Explore 那样[回到已到达的状态](docs/algorithms/language-models.md#one-fixed-game)找到。
-        - 在 Countdown 和数学题中，PriorZero 从九个回答中挑选。RL 方法的训练局数是它的 24 倍。
-        - 总体上四种 RL 方法不分上下。对这么小的模型，R3L 的重试没有可测的贡献。
+        初始模型约有一百万个参数。除 Zork I 外，它们都先模仿过脚本玩家；后三个游戏的脚本玩家较弱，以便给 RL 留出提升空间。
+
+        - 在 Zork I 之外，PriorZero 的提升主要来自 pz 在论文方法之上添加的两项：学到的优势估计，以及对重复命令的惩罚。MCTS 没有可测的贡献。
+        - Zork I 在同一个游戏中训练和评分，所以智能体记住的是一条路线。它们像 Go-Explore 那样，靠[回到保存的状态](docs/algorithms/language-models.md#one-fixed-game)找到这条路线。
+        - 各方法的预算不同。在 Countdown 和数学题中，PriorZero 从九个回答中挑选最好的；RL 方法只回答一次，但训练局数是它的 24 倍。在 Zork I 中，RL 方法的回合数约为它的十倍。
+        - 总体上四种 RL 方法不分上下，在 WebShop 中都没有提升。没有哪种方法明显胜过手写规则。R3L 的重试在这里没有帮助，但[在为它设计的游戏中](docs/algorithms/language-models.md#r3l)有效。
   - suite: from-rewards
     text:
       en: |
         [More results](docs/results.md#learning-from-rewards-alone), without any imitation of an expert:
 
-        - In ALFWorld's unseen rooms, a linear policy that learns from rewards wins {warm start alone @ ALFWorld unseen} %. PriorZero takes it as its prior in a new game.
+        - In ALFWorld's unseen rooms, a linear policy that chooses among the listed commands learns from rewards to win {warm start alone @ ALFWorld unseen} %. With goals that people wrote, it wins {warm start alone @ ALFWorld, human goals} %.
+          PriorZero can train such a policy as its prior, in a game that no bundled model knows.
         - In the same rooms, SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % after distillation from such a policy, and {SmolLM2 untaught @ ALFWorld unseen} % before.
-        - In Sokoban with one box, PriorZero wins {priorzero @ Sokoban 6×6} % by searching in its learned world model. A longer blind search in it wins {blind, 256 @ Sokoban 6×6} %, and no search {no search @ Sokoban 6×6} %.
+        - In Sokoban with one box, PriorZero wins {priorzero @ Sokoban 6×6} % by searching in a learned model of the game's text. An unguided search in that model wins {blind, 256 @ Sokoban 6×6} %, and play without search {no search @ Sokoban 6×6} %.
       zh: |
         [更多结果](docs/results.md#learning-from-rewards-alone)，均不模仿任何专家：
 
-        - 在 ALFWorld 未见过的房间里，只从奖励学习的线性策略胜率为 {warm start alone @ ALFWorld unseen} %。在新游戏中，PriorZero 以它为先验。
+        - 在 ALFWorld 未见过的房间里，从列出的命令中选择的线性策略只靠奖励学习，胜率为 {warm start alone @ ALFWorld unseen} %；目标由人撰写时为 {warm start alone @ ALFWorld, human goals} %。在内置模型都没学过的游戏中，PriorZero 可以训练这样的策略作为先验。
         - 在同样的房间里，SmolLM2-135M 从这种策略蒸馏后胜率为 {SmolLM2 taught @ ALFWorld unseen} %，蒸馏前为 {SmolLM2 untaught @ ALFWorld unseen} %。
-        - 在单箱 Sokoban 中，PriorZero 在学到的世界模型中搜索时胜率为 {priorzero @ Sokoban 6×6} %；在其中做更长的盲目搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
+        - 在单箱 Sokoban 中，PriorZero 在学到的游戏文本模型中搜索时胜率为 {priorzero @ Sokoban 6×6} %；在该模型中做无引导的搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
   - suite: from-rewards
     page: docs/results.md
     text:
