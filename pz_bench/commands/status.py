@@ -30,6 +30,7 @@ from rich.text import Text
 
 from pz_bench import store
 from pz_bench.cell.changes import task_set
+from pz_bench.store.draws import find_draw
 from pz_bench.store.progress import RATE_LIMITED, phase_seconds_left
 from pz_bench.texttable import Fitted
 from pz_envs._formats import NewerFormatError
@@ -81,7 +82,7 @@ class CellStatus:
     the wall clock that its finished processes took, ``code`` the versions of pz's code that
     measured it, ``metrics`` the last line of its training metrics. ``mark`` is set for an old
     cell: ``old tasks`` if it played an earlier release's tasks, ``in no table`` if it is finished
-    and no suite lists it. ``task_score`` and ``task_success`` count each task once, as tables do.
+    and no suite lists it. ``task_score`` and ``task_success`` are the means of a table.
     """
 
     id: str
@@ -350,7 +351,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         known = store.CellResult(cell.spec, reason=cell.reason)
     progress = store.read_progress(folder) if state == "running" else {}
     try:
-        played = store.read_totals(folder)
+        played = store.read_totals(folder, find_draw(cell.spec))
     except NewerFormatError:
         raise
     except DataError:

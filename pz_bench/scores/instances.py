@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -16,8 +15,8 @@ from pz_bench import stats
 from pz_bench._legacy.word_tasks import rename_word_task
 from pz_bench.cell import canonical
 from pz_bench.cell.data import normalize_data
-from pz_bench.scores.returns import is_users_game
 from pz_bench.store import CellResult, EpisodeRecord
+from pz_bench.store.draws import find_draw, find_first_seeds, find_instances
 from pz_envs import catalog
 from pz_envs.families import EnvRow
 from pz_envs.seeding import derive_seed
@@ -66,31 +65,16 @@ class RowCells(list[CellResult]):
 
     @cached_property
     def first_seeds(self) -> dict[int, int]:
-        """Env seed -> the first env seed with the same task.
-
-        Where all played one task, as a game is, it is empty: the seeds are that game's luck.
-        """
-        tasks = self.task_ids
-        first: dict[str, int] = {}
-        for seed in sorted(tasks):
-            first.setdefault(tasks[seed], seed)
-        return {seed: first[task] for seed, task in tasks.items()} if len(first) > 1 else {}
+        """Env seed -> the first env seed with the same task; empty in a single game."""
+        return find_first_seeds(self.task_ids)
 
     @cached_property
-    def instances(self) -> dict[int, int]:
+    def instances(self) -> Mapping[int, int]:
         """Env seed -> the env seed that stands for its instance, where that is not itself.
 
-        A task that came up again by accident is one instance: in pz's own games, and wherever the
-        episodes go round a list of tasks. Where a game may weigh its tasks, each draw is an
-        instance, and the draws of a task are one cluster of ``origins``.
+        Where each draw is an instance, the draws of a task are one cluster of ``origins``.
         """
-        firsts = self.first_seeds
-        period = math.gcd(*(seed - first for seed, first in firsts.items()))
-        tasks = set(firsts.values())
-        if not period or len({first % period for first in tasks}) == len(tasks):
-            return firsts
-        spec = self[0].spec
-        return {} if "draw" in spec.env_kwargs or is_users_game(spec.env) else firsts
+        return find_instances(self.first_seeds, find_draw(self[0].spec)) if self else {}
 
     @cached_property
     def origins(self) -> dict[int, str]:

@@ -19,6 +19,7 @@ from pz_agents.rollout.failures import is_scored
 from pz_agents.training.verdict.measures import is_clipped
 from pz_agents.types import Ids, Step, Trajectory
 from pz_bench.cell import canonical
+from pz_bench.store.draws import Draw, find_first_seeds, find_instances
 from pz_bench.store.files import (
     EPISODES,
     VERSIONED,
@@ -345,21 +346,21 @@ class Totals(NamedTuple):
     """Whether shares can be given: some score lies between 0 and a maximum that the game tells."""
     task_score: float = 0.0
     task_success: float = 0.0
-    """These two are means in which a task that was played several times counts once."""
+    """These two are means as a table has them."""
 
 
-def read_totals(folder: Path) -> Totals:
+def read_totals(folder: Path, draw: Draw = "uniform") -> Totals:
     """Return the sums over a cell's episodes, which are read again only when there are more.
 
     Raises:
         DataError: a line that is not the last is broken.
     """
     path = folder / EPISODES
-    return _add_episodes(folder, path.stat().st_size) if path.exists() else Totals()
+    return _add_episodes(folder, path.stat().st_size, draw) if path.exists() else Totals()
 
 
 @functools.lru_cache(maxsize=20_000)
-def _add_episodes(folder: Path, size: int) -> Totals:
+def _add_episodes(folder: Path, size: int, draw: Draw) -> Totals:
     """Return the sums over the episodes in a log of ``size`` bytes."""
     episodes = read_episodes(folder)
     good = [episode for episode in episodes if episode.status == "ok"]
@@ -371,16 +372,17 @@ def _add_episodes(folder: Path, size: int) -> Totals:
         sum(episode.prompt_tokens for episode in episodes),
         sum(episode.sampled_tokens for episode in episodes),
         any(e.max_score and not is_clipped(e) for e in good) if good else bool(episodes),
-        mean_over_tasks(episodes, "score_norm"),
-        mean_over_tasks(episodes, "success"),
+        mean_over_tasks(episodes, "score_norm", draw),
+        mean_over_tasks(episodes, "success", draw),
     )
 
 
-def mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str) -> float:
-    """Return the mean of a field as a table has it: each task counts once, a crash as 0."""
-    is_one_game = len({episode.task_id for episode in episodes} - {""}) < 2
-    values: dict[object, list[float]] = {}
+def mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str, draw: Draw) -> float:
+    """Return the mean of a field as a table has it: over instances, with a crash as 0."""
+    tasks = {episode.env_seed: episode.task_id for episode in episodes if episode.task_id}
+    instances = find_instances(find_first_seeds(tasks), draw)
+    values: dict[int, list[float]] = {}
     for episode in filter(is_scored, episodes):
-        task = episode.env_seed if is_one_game or not episode.task_id else episode.task_id
-        values.setdefault(task, []).append(getattr(episode, metric) * (episode.status == "ok"))
+        instance = instances.get(episode.env_seed, episode.env_seed)
+        values.setdefault(instance, []).append(getattr(episode, metric) * (episode.status == "ok"))
     return sum(sum(own) / len(own) for own in values.values()) / max(len(values), 1)

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from pz_bench.store import CellResult, EpisodeRecord
+from pz_bench.store.draws import find_draw
 from pz_bench.store.episodes import mean_over_tasks
 
 
@@ -74,7 +75,7 @@ def to_inspect(cell: CellResult) -> str:
 
 
 def _mean(cell: CellResult, name: str) -> dict[str, Any]:
-    mean = {"name": "mean", "value": mean_over_tasks(cell.episodes, name)}
+    mean = {"name": "mean", "value": mean_over_tasks(cell.episodes, name, find_draw(cell.spec))}
     return {"name": name, "scorer": name, "metrics": {"mean": mean}}
 
 

@@ -8,6 +8,8 @@ import pytest
 
 from pz_agents.rollout.evaluate import wilson
 from pz_bench import scores, stats
+from pz_bench.store.draws import find_draw
+from pz_bench.store.episodes import mean_over_tasks
 from pz_envs import catalog
 
 COUNTDOWN = "pz/Countdown-v0"
@@ -330,8 +332,17 @@ def test_weighted_draw_keeps_its_weights(make_cell, env, kwargs):
     assert score.low < score_of([make_cell("expert", COUNTDOWN, [1] * 7 + [0] * 3)]).low
     paired = scores.compare([good], [poor], "success")
     assert (paired.difference, paired.instances) == (0.6, 4)
+    assert mean_over_tasks(good.episodes, "success", find_draw(good.spec)) == 0.7
     assert score_of([draw("expert", "abca", "a")]).value == 0.333333  # they go round
     assert score_of([draw("expert", tasks, "a", COUNTDOWN, {})]).value == 0.25  # by accident
+
+
+def test_own_games_chance_repeats_count_once(make_cell):
+    cell = make_cell("random", "./game.py:Mine", [0, 1, 0, 0, 0, 0])
+    episodes = (replace(e, task_id=t) for e, t in zip(cell.episodes, "abacaa", strict=True))
+    cell = replace(cell, episodes=tuple(episodes))
+    assert score_of([cell]).value == 0.333333
+    assert mean_over_tasks(cell.episodes, "success", find_draw(cell.spec)) == 1 / 3
 
 
 def test_the_seeds_of_a_single_game_are_its_instances(make_cell):
