@@ -2,7 +2,7 @@
 # Write no measured figure here: all are read from leaderboards/SUITE.json.
 
 # The pages in leaderboards/, whose README shows the first. All others are studies.
-main: [grid, models, from-rewards, priorzero, routes]
+main: [grid, models, from-rewards, priorzero, routes, real-math]
 
 # Results in prose, in their order on their page.
 #   page: a page of the manual, where it follows the questions; by default both READMEs.
@@ -81,6 +81,13 @@ summaries:
         - 在 ALFWorld 未见过的房间里，从列出的命令中选择的线性策略只靠奖励学习，胜率为 {warm start alone @ ALFWorld unseen} %；目标由人撰写时为 {warm start alone @ ALFWorld, human goals} %。在内置模型都没学过的游戏中，PriorZero 可以训练这样的策略作为先验。
         - 在同样的房间里，SmolLM2-135M 从这种策略蒸馏后胜率为 {SmolLM2 taught @ ALFWorld unseen} %，蒸馏前为 {SmolLM2 untaught @ ALFWorld unseen} %。
         - 在单箱 Sokoban 中，PriorZero 在学到的游戏文本模型中搜索时胜率为 {priorzero @ Sokoban 6×6} %；在该模型中做无引导的搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
+  - suite: real-math
+    text:
+      en: |
+        [On real math](leaderboards/real-math.md), without training, SmolLM2-1.7B solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % of GSM8K and {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} % of MATH-500, in line with its published scores.
+        It solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} % of DAPO-Math, where always answering "1" earns {most frequent answer @ DAPO-Math} %.
+      zh: |
+        [在真实的数学题上](leaderboards/real-math.md)，未经训练的 SmolLM2-1.7B 解出 GSM8K 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % 和 MATH-500 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} %，与已发表的分数一致。在 DAPO-Math 上它解出 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} %，而总是回答“1”可得 {most frequent answer @ DAPO-Math} %。
   - suite: from-rewards
     page: docs/results.md
     text:
@@ -180,6 +187,15 @@ questions:
     column: Detective
     controls: {unizero: UniZero, mini-prior alone: its prior alone}
     answer: Yes, in this easy game. UniZero does as well without a prior.
+  - suite: real-math
+    question: Does SmolLM2-1.7B solve real math problems zero-shot?
+    game: GSM8K
+    row: zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct
+    column: GSM8K
+    not_controls:
+      - zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct
+      - zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct
+    answer: Yes, as many as published. In DAPO-Math it does not beat the most frequent answer. The grader [makes few errors](benchmarks/README.md#errors-of-the-math-grader).
   - suite: study
     page: benchmarks/README.md
     question: Does GRPO on a small model beat imitation?

@@ -1,9 +1,17 @@
-# Two pretrained models answer real math problems, without training. About 2.7 core-hours.
+# Two pretrained models answer real math problems, without training. About 1.5 core-hours.
 #   pz-envs data get math
 #   pz-bench run --matrix real-math
 name: real-math
 title: Pretrained models on real math
 question: How much of DAPO-Math, GSM8K and MATH-500 do small pretrained models solve zero-shot?
+answer: >-
+  SmolLM2-1.7B solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % of GSM8K and
+  {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} % of MATH-500, and the 360M
+  {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ GSM8K} and
+  {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ MATH-500} %. In DAPO-Math the 360M has
+  {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ DAPO-Math} %, the 1.7B
+  {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} %, and the most frequent answer
+  {most frequent answer @ DAPO-Math} %.
 seeds: [0] # decoding is greedy
 controls: [most frequent answer]
 published:
@@ -26,8 +34,9 @@ tables:
     columns: [DAPO-Math, GSM8K, MATH-500]
     note: >-
       Each column is a fixed sample of its test set; DAPO-Math's is the part that pz holds out.
-      Replies are greedy and end after 256 tokens, which cuts many solutions short. The control
-      always gives the answer that is most frequent in the whole test set.
+      Replies are greedy and end after 256 tokens, which cuts many solutions short. Such a reply is
+      graded by its last line, and can be right by chance. The control always gives the answer that
+      is most frequent in the whole test set.
 display_names:
   zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct: SmolLM2-360M-Instruct
   zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct: SmolLM2-1.7B-Instruct
