@@ -192,6 +192,7 @@ questions:
     game: GSM8K
     row: zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct
     column: GSM8K
+    controls: {most frequent answer: the most frequent answer}
     not_controls:
       - zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct
       - zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct
