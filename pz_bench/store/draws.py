@@ -20,10 +20,13 @@ Draw = Literal["uniform", "weighted", "unknown"]
 
 _SIGNIFICANCE = 0.05
 
+_WORD_GAMES = "pz_bench.word_games:"
+"""Their tables of 0.10.0 count each draw, and keep their means."""
+
 
 def find_draw(spec: CellSpec) -> Draw:
     """Return how a cell's game draws its tasks."""
-    if "draw" in spec.env_kwargs:
+    if "draw" in spec.env_kwargs or spec.env.startswith(_WORD_GAMES):
         return "weighted"
     return "uniform" if spec.env.startswith("pz/") else "unknown"
 
