@@ -5,11 +5,11 @@ name: real-math
 title: Pretrained models on real math
 question: How much of DAPO-Math, GSM8K and MATH-500 do small pretrained models solve zero-shot?
 answer: >-
-  SmolLM2-1.7B solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % of GSM8K and
-  {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} % of MATH-500, and the 360M
+  The larger model solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % of GSM8K and
+  {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} % of MATH-500, and the smaller
   {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ GSM8K} and
-  {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ MATH-500} %. In DAPO-Math the 360M has
-  {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ DAPO-Math} %, the 1.7B
+  {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ MATH-500} %. In DAPO-Math the smaller has
+  {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ DAPO-Math} %, the larger
   {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} %, and the most frequent answer
   {most frequent answer @ DAPO-Math} %.
 seeds: [0] # decoding is greedy
