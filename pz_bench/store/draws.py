@@ -21,7 +21,7 @@ Draw = Literal["uniform", "weighted", "unknown"]
 _SIGNIFICANCE = 0.05
 
 _WORD_GAMES = "pz_bench.word_games:"
-"""Their tables of 0.10.0 count each draw, and keep their means."""
+"""The start of a word game's id. Each draw counts there, as in the tables of 0.10.0."""
 
 
 def find_draw(spec: CellSpec) -> Draw:

@@ -121,7 +121,10 @@ def _read_only_value(formulas: list[tuple[str, list[str]]], *, is_number: bool) 
 
 
 def _drop_subject(tokens: list[str]) -> list[str]:
-    """Return what follows the only "is" before a formula; all tokens if there is no such one."""
+    """Return a sentence's tokens without its subject.
+
+    The subject ends at an "is" that a formula follows. With none or several, all tokens stay.
+    """
     verbs = [
         index
         for index, (token, following) in enumerate(pairwise(tokens))
