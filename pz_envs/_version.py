@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pz_envs._formats import FORMAT_VERSION
 
-VERSION = "0.11.0"
+VERSION = "0.12.0"
 PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
 
 

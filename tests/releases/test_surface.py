@@ -29,7 +29,7 @@ from pz_bench.matrix import Matrix, load_matrix, matrix_names
 ROOT = Path(__file__).parents[2]
 RELEASES = (
     *("85e0d64", "bd5dc47", "707f390", "0f67a45", "3782d69", "b5bc97b", "94474ac", "a0b887b"),
-    *("4be7ee3", "31d9026", "bbebc5a"),
+    *("4be7ee3", "31d9026", "bbebc5a", "97e2c84"),
 )
 PACKAGES = ("pz_envs", "pz_agents", "pz_bench")
 TRANSLATED = {
