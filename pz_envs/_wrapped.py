@@ -21,7 +21,7 @@ from pz_envs._wrapper_actions import (
     map_command,
     register_with_yaml,
 )
-from pz_envs.replies import Reply
+from pz_envs.replies import CutReply, Reply, was_cut
 from pz_envs.textenv import AdaptedEnv, Info, Outcome, Snapshot, TextEnv, World, text_env
 
 
@@ -43,8 +43,10 @@ def as_text_env(env: gymnasium.Env[Any, Any]) -> TextEnv:
 
 
 def _add_command(game: TextEnv, text: str) -> WholeReply:
-    command = game._read_reply(str(text), game._outcome or Outcome("", 0)).command
+    text = CutReply(text) if was_cut(text) else str(text)
+    command = game._read_reply(text, game._outcome or Outcome("", 0)).command
     reply = WholeReply(text)
+    reply.is_cut = was_cut(text)
     reply.command = str(text) if command is None else command
     return reply
 

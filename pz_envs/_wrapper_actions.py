@@ -37,6 +37,7 @@ class WholeReply(str):
     """A reply with the ``command`` that the game reads in it; the reply itself if there is none."""
 
     command: str
+    is_cut = False
     __hash__ = str.__hash__
 
     def __eq__(self, other: object) -> bool:

@@ -13,6 +13,9 @@ Tags are matched in any case and take no attributes.
 A mention of the format is passed over: an empty tag or box, one around an ellipsis or "your
 answer", "between <answer> and </answer>", and "in <answer> tags". A tag that is an example of the
 format counts only if there is no other.
+
+Without a tag or a box, a question's answer is the line that states it ("Answer: 18"), or else the
+last line. The last line of a ``CutReply`` is unfinished working, and no answer.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ import re
 from collections.abc import Container
 from typing import Literal, NamedTuple
 
+from pz_envs._stated_answers import find_stated_answer, is_bare_answer
 from pz_envs._thoughts import drop_thoughts
 
 _MARKUP = re.compile(r"[<\[◁\\]|```")
@@ -50,6 +54,21 @@ _CLOSERS = ("\\]", "$$")
 _DOTS_AS_ANSWER = "<answer>...</answer>"  # as a whole reply it may be meant, as in Morse code
 _ECHO = "it repeats the format in place of a command"
 _BRACES = re.compile(r"\\\\|\\boxed\s{0,8}\{|\\[{}]|[{}]")
+_LONGEST_GAP = 60
+_BOX_LAYOUT = re.compile(r"\\(?:text|q?quad)|\\[][(), ;]|[\s${}*]")
+_BOX_JOINER = re.compile(r"(?:[,;，、]|,?(?P<word>and|or|和|或))(?:(?P<name>[A-Za-z])(?:_\w)?=)?")
+"""Matches what stands between two boxes of a list, without its layout."""
+
+
+class CutReply(str):
+    """A reply that ended at the model's token limit; ``step`` takes it in place of the text."""
+
+    is_cut = True
+
+
+def was_cut(reply: str) -> bool:
+    """Return whether ``reply`` is a ``CutReply``, or a wrapper's copy of one."""
+    return getattr(reply, "is_cut", False)
 
 
 class Reply(NamedTuple):
@@ -75,9 +94,12 @@ def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "au
         text: the whole reply.
         tag: the family's tag, ``"action"`` or ``"answer"``.
         reply_format: ``"tags"`` demands the tag; ``"auto"`` also takes untagged text as a command:
-            its last line that is neither blank nor a code fence.
+            the line that states an answer, or its last that is neither blank nor a code fence.
     """
-    if reply_format == "auto" and text.isprintable() and not _MARKUP.search(text):
+    # A limit of a few tokens cuts every reply, also one that is a whole answer.
+    is_unfinished = tag == "answer" and was_cut(text) and not is_bare_answer(text)
+    is_plain = text.isprintable() and not _MARKUP.search(text)
+    if reply_format == "auto" and is_plain and not is_unfinished:
         command = text.strip()  # a bare command on one line, without the searches below
         return Reply(command) if command else Reply(None, "it is empty")
     visible, open_thought = drop_thoughts(text)
@@ -93,7 +115,13 @@ def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "au
         return Reply(None, unclosed)
     if reply_format == "tags":
         return Reply(None, f"it has no <{tag}>...</{tag}> tag")
-    command = _find_last_line(_drop_mentions(visible, marked.mentions, keeps_start=tag == "answer"))
+    visible = _drop_mentions(visible, marked.mentions, keeps_start=tag == "answer")
+    command = _find_last_line(visible)
+    stated = find_stated_answer(visible) if tag == "answer" else None
+    if is_unfinished and not stated:
+        return Reply(None, "it was cut at the token limit, before its answer")
+    if stated and (is_unfinished or not find_stated_answer(command)):
+        command = stated
     if not command:
         return Reply(None, marked.problem or "it is empty")
     return Reply(command, marked.problem or unclosed)
@@ -126,6 +154,14 @@ class _Marked(NamedTuple):
     mentions: list[tuple[int, int]]
     is_cut: bool = False
     is_example: bool = False
+
+
+class _Box(NamedTuple):
+    """Where a box begins and ends in a reply, and what it holds."""
+
+    start: int
+    end: int
+    contents: str
 
 
 def _find_marked(text: str, tag: str) -> _Marked:
@@ -195,10 +231,13 @@ def _is_example(text: str, start: int) -> bool:
 
 
 def _boxed(text: str) -> _Marked:
-    r"""Return the contents of the last ``\boxed{}`` that is no mention; the innermost if nested."""
+    r"""Return the contents of the last ``\boxed{}`` that is no mention; the innermost if nested.
+
+    Boxes with only a comma, "and" or "or" between them are one list.
+    """
     opened: list[re.Match[str]] = []
     mentions: list[tuple[int, int]] = []
-    best: tuple[int, int] | None = None
+    boxes: list[_Box] = []
     for match in _BRACES.finditer(text):
         token = match[0]
         if token.endswith("{") and token != "\\{":
@@ -208,13 +247,34 @@ def _boxed(text: str) -> _Marked:
             inner = text[start : min(end, start + _LONGEST_MENTION + 1)]
             if len(inner) == end - start and (_is_placeholder(inner) or inner == "answer"):
                 mentions.append((box.start(), match.end()))
-            elif best is None or start > best[0]:
-                best = (start, end)
-    if best is not None and text[best[0] : best[1]].strip():
-        return _Marked(text[best[0] : best[1]], None, mentions)
+            elif not boxes or box.start() > boxes[-1].start:
+                boxes.append(_Box(box.start(), match.end(), text[start:end]))
+    if boxes and boxes[-1].contents.strip():
+        return _Marked(_join_last_boxes(text, boxes), None, mentions)
     if any(brace[0] != "{" for brace in opened):
         return _Marked(None, "\\boxed{ is never closed", mentions, is_cut=True)
-    return _Marked(None, "\\boxed{} is empty" if mentions or best else None, mentions, bool(best))
+    return _Marked(None, "\\boxed{} is empty" if mentions or boxes else None, mentions, bool(boxes))
+
+
+def _join_last_boxes(text: str, boxes: list[_Box]) -> str:
+    """Return the contents of the last box, behind those of the boxes that it is listed with."""
+    first = len(boxes) - 1
+    while first and _are_listed(text, boxes[first - 1], boxes[first]):
+        first -= 1
+    return ", ".join(dict.fromkeys(box.contents for box in boxes[first:]))
+
+
+def _are_listed(text: str, first: _Box, second: _Box) -> bool:
+    """Return whether two boxes are items of one list: not two unknowns, nor one value twice."""
+    gap = text[first.end : second.start]
+    joiner = _BOX_JOINER.fullmatch(_BOX_LAYOUT.sub("", gap)) if len(gap) <= _LONGEST_GAP else None
+    if joiner is None:
+        return False
+    before = _BOX_LAYOUT.sub("", text[max(first.start - _LONGEST_GAP, 0) : first.start])
+    if joiner["name"]:
+        return re.search(rf"{joiner['name']}(?:_\w)?=$", before) is not None
+    is_decimal = [bool(re.search(r"[0-9]\.[0-9]|%", box.contents)) for box in (first, second)]
+    return joiner["word"] != "or" or is_decimal[0] == is_decimal[1]  # not `1/2 or 0.5`
 
 
 def _is_placeholder(contents: str) -> bool:

@@ -32,7 +32,7 @@ from pz_envs._rendering import as_text, render_text, warn_of_lost_observation
 from pz_envs._shared_text import register_shared_memory
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, EnvError, did_you_mean
-from pz_envs.replies import Reply, match_listed, parse_reply
+from pz_envs.replies import CutReply, Reply, match_listed, parse_reply, was_cut
 from pz_envs.seeding import EpisodeSeeds, derive_seed, task_at
 
 Info = dict[str, Any]
@@ -542,14 +542,14 @@ class TextEnv(gymnasium.Env[str, str]):
 
     def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
         """Return what follows a whole reply, and whether it broke the format."""
-        read = self._read_reply(str(reply), last)
+        read = self._read_reply(CutReply(reply) if was_cut(reply) else str(reply), last)
         if read.command is None:
             return self._unreadable(last, f"Your reply could not be read: {read.problem}."), True
         return self._advance(read.command), read.problem is not None
 
     def _read_reply(self, reply: str, last: Outcome) -> Reply:
         if self._takes_bare_commands:
-            return Reply(reply)
+            return Reply(str(reply))
         read = parse_reply(reply, self.reply_tag, self.reply_format)
         if read.command != reply and (listed := last.admissible_commands):
             return match_listed(reply, self.reply_tag, self.reply_format, listed) or read

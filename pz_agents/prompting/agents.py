@@ -17,7 +17,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from fractions import Fraction
 from typing import Any, Literal
 
 import numpy as np
@@ -55,7 +54,8 @@ from pz_envs._thoughts import drop_thoughts
 from pz_envs.catalog import families, find, make_env, missing, rows
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.families import EnvRow
-from pz_envs.replies import parse_reply
+from pz_envs.mathqa.grading import normalize_answer
+from pz_envs.replies import CutReply, parse_reply
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import TextEnv
 
@@ -73,8 +73,6 @@ _ACTION = re.compile(r"^[ \t]*Action[ \t]*:[ \t]*(\S.*)$", re.MULTILINE | re.IGN
 _OBSERVATION = re.compile(r"^[ \t]*Observation[ \t]*:", re.MULTILINE | re.IGNORECASE)
 _LABEL = re.compile(r"^\s*Thought[ \t]*:[ \t]*", re.IGNORECASE)
 _THINK = re.compile(r"</?think\s*>", re.IGNORECASE)
-
-_NUMBER = re.compile(r"[+-]?[0-9]{1,40}(\.[0-9]{1,40}|/[0-9]{0,39}[1-9])?", re.ASCII)
 
 _EXAMPLES_HEAD = "# Examples\nAn expert played other instances; its thoughts are left out."
 _EXAMPLE_SEEDS = 8
@@ -383,7 +381,7 @@ class BestOfN(ZeroShot):
         actions = []
         for index, (turn, prompt) in enumerate(zip(turns, prompts, strict=True)):
             candidates = completions[index * self._n : (index + 1) * self._n]
-            chosen, notes = self._choose(candidates, reply_tag(turn))
+            chosen, notes = self._choose(candidates, turn)
             others = [each for each in candidates if each is not chosen]
             action = self._take(turn, prompt, chosen)
             notes = counted({**action.notes, **notes}, prompt, *others)
@@ -391,10 +389,10 @@ class BestOfN(ZeroShot):
         return actions
 
     def _choose(
-        self, candidates: Sequence[Completion], tag: str
+        self, candidates: Sequence[Completion], turn: Turn
     ) -> tuple[Completion, Mapping[str, int]]:
         """Return the likeliest well-formed candidate, and how many were well formed."""
-        replies = [parse_reply(candidate.text, tag, "tags") for candidate in candidates]
+        replies = [parse_reply(candidate.text, reply_tag(turn), "tags") for candidate in candidates]
         well_formed = [
             candidate
             for candidate, reply in zip(candidates, replies, strict=True)
@@ -407,10 +405,10 @@ class BestOfN(ZeroShot):
 class SelfConsistency(BestOfN):
     """Samples ``n`` replies a turn and plays what most of them say, whatever they thought.
 
-    The vote is on the command or answer between the tags, not on the words around it: case and
-    spaces do not matter to a command, spaces do not to an answer, and numbers are equal when their
-    values are (0.5 and 1/2). Replies without a tag have no vote; where none has one, the first is
-    played. A tie goes to what was sampled first.
+    The vote is on the command or answer that the game reads, not on the words around it: case and
+    spaces do not matter, and numbers are equal when their values are (0.5 and 1/2). A reply that
+    the game cannot read has no vote; where none has one, the first is played. A tie goes to a reply
+    with a tag, and then to what was sampled first.
 
     The arguments are those of ``BestOfN``.
 
@@ -419,28 +417,39 @@ class SelfConsistency(BestOfN):
     """
 
     def _choose(
-        self, candidates: Sequence[Completion], tag: str
+        self, candidates: Sequence[Completion], turn: Turn
     ) -> tuple[Completion, Mapping[str, int]]:
         """Return the first candidate of the majority, and how large that is."""
-        commands = [parse_reply(candidate.text, tag, "tags").command for candidate in candidates]
-        ballots = [None if command is None else _ballot(command, tag) for command in commands]
+        tag = reply_tag(turn)
+        tagged = [c for c in candidates if parse_reply(c.text, tag, "tags").command is not None]
+        others = [candidate for candidate in candidates if candidate not in tagged]
+        ballots = [_ballot(candidate, turn) for candidate in tagged]
+        # Where numbers are asked for, the game finds no answer in a line without one.
+        needs_number = tag == "answer" and bool(tagged) and all(map(_has_digit, ballots))
+        for candidate in others:
+            ballot = _ballot(candidate, turn)
+            ballots.append(None if needs_number and not _has_digit(ballot) else ballot)
         votes = Counter(ballot for ballot in ballots if ballot is not None)
         if not votes:
             return candidates[0], {"votes": 0}
         ((winner, count),) = votes.most_common(1)
-        return candidates[ballots.index(winner)], {"votes": count}
+        return [*tagged, *others][ballots.index(winner)], {"votes": count}
 
 
-def _ballot(command: str, tag: str) -> str:
-    """Return what two replies share when they mean the same."""
-    if tag != "answer":
-        return " ".join(command.lower().split())
-    answer = "".join(command.split())
-    number = answer.replace(",", "")
-    if _NUMBER.fullmatch(number) is None:
-        return answer
-    whole, _, divisor = number.partition("/")
-    return str(Fraction(whole) / int(divisor or 1))
+def _ballot(reply: Completion, turn: Turn) -> str | None:
+    """Return what two replies share when they mean the same; None if the game reads nothing."""
+    tag, env = reply_tag(turn), turn.episode.env
+    text = CutReply(reply.text) if reply.finish == "length" else reply.text
+    command = parse_reply(text, tag, "auto" if env is None else env.reply_format).command
+    if command is None:
+        return None
+    if tag == "answer":
+        return normalize_answer(command, turn.observation)
+    return " ".join(command.lower().split())
+
+
+def _has_digit(ballot: str | None) -> bool:
+    return any(map(str.isdigit, ballot or ""))
 
 
 def _mean_log_prob(completion: Completion) -> float:

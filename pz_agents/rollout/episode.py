@@ -23,6 +23,7 @@ from typing import Any, Protocol
 
 from pz_agents.errors import Failure
 from pz_agents.models.records import Noted, collect_records
+from pz_agents.rollout.request_log import mark_cut
 from pz_agents.types import Action, Episode, Step, Trajectory, Truncation, Turn
 from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, EnvError
@@ -441,7 +442,8 @@ def _replay(env: TextEnv, observation: str, resume: Resume) -> tuple[str, Info] 
     for step in resume.steps:
         if observation != step.observation:
             return None
-        observation, _, terminated, truncated, info = env.step(step.action)
+        reply = mark_cut(env, step.action, step.sample, step.notes)
+        observation, _, terminated, truncated, info = env.step(reply)
         if terminated or truncated:
             return None
     return (observation, info) if observation == resume.observation and info else None

@@ -45,7 +45,7 @@ from pz_agents.rollout.episode import (
 )
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.rollout.global_random import GlobalRandomWatch
-from pz_agents.rollout.request_log import add_requests, stop_of
+from pz_agents.rollout.request_log import add_requests, mark_cut, stop_of
 from pz_agents.rollout.turn_requests import TurnRequests
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
@@ -452,7 +452,7 @@ class _Rollout:
         if action.stop:
             return [self._stop(live)]
         live.asked = self._now()
-        live.slot.step(action.text)
+        live.slot.step(mark_cut(live.slot.env, action.text, action.sample, live.action.notes))
         return []
 
     def _stop(self, live: LiveEpisode) -> Trajectory:

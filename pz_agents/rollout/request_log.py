@@ -22,7 +22,9 @@ from typing import Any, Literal, NamedTuple
 
 from pz_agents.errors import Failure
 from pz_agents.rollout.failures import OF_REQUESTS
-from pz_agents.types import Trajectory, Truncation
+from pz_agents.types import Finish, Sample, Trajectory, Truncation
+from pz_envs._thoughts import drop_thoughts
+from pz_envs.replies import CutReply
 
 REQUEST_LOG = "request_log"
 POLICY = "policy"
@@ -116,6 +118,27 @@ def find_flaw(request: Mapping[str, Any]) -> Literal["cut", "empty", "refused", 
         is_repeated = "messages" in request or request.get("refusal") == "too_long"
         return "" if is_repeated else "refused"
     return "empty" if "finish" in request and not parts.keys() & {"answer", "calls"} else ""
+
+
+def is_cut_reply(text: str, notes: Mapping[str, Any], finish: Finish | None) -> bool:
+    """Return whether a step's ``text`` is a reply of the policy that ended at its token limit.
+
+    ``finish`` is that of the step's sample; None if it has none.
+    """
+    if requests := policy_requests([notes]):
+        cut = [request for request in requests if request.get("finish") == "length"]
+        sizes = [request.get("parts", {}).get("answer") for request in cut]
+        return bool(sizes) and len(drop_thoughts(text).text.strip()) in sizes
+    if finish is not None:
+        return finish == "length"
+    return bool(0 < notes.get("other_cut", 0) == notes.get("other_replies"))
+
+
+def mark_cut(env: object, text: str, sample: Sample | None, notes: Mapping[str, Any]) -> str:
+    """Return what a step sends to ``env``: a game of questions is told that a reply was cut."""
+    is_question = getattr(env, "reply_tag", "") == "answer"
+    finish = None if sample is None else sample.finish
+    return CutReply(text) if is_question and is_cut_reply(text, notes, finish) else text
 
 
 def count_without_call(episodes: Sequence[Trajectory]) -> dict[str, float]:

@@ -18,6 +18,7 @@ from typing import Any, cast
 from pz_agents.errors import AgentError
 from pz_agents.rollout.episode import EnvSlot, EpisodeSpec, LiveEpisode
 from pz_agents.rollout.loop import _as_action
+from pz_agents.rollout.request_log import mark_cut
 from pz_agents.types import Episode
 from pz_envs._info_sources import find_source, source_of
 from pz_envs.catalog import find_family
@@ -141,7 +142,7 @@ class _Episodes:
         live.action = action
         if source is not None:
             episode.resets = source.resets
-        return action.text
+        return mark_cut(env, action.text, action.sample, action.notes)
 
     def _warn_once(self, text: str, *arguments: object) -> None:
         if text not in self._warnings:

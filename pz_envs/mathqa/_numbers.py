@@ -29,6 +29,13 @@ _MIXED = re.compile(r"(?P<whole>[0-9]{1,9}) (?P<top>[0-9]+)/(?P<under>[0-9]+)")
 _REPEATING = re.compile(
     r"([0-9]{0,20})\.([0-9]{0,20})(?:\\(?:overline|bar|dot) ?\{|(?<=\.)\()([0-9]{1,20})[})]"
 )
+_TEXT = r" ?(?:\\(?:text|textrm|textsuperscript|mathrm|mbox|rm) ?)?\{? ?"
+_ORDINAL = re.compile(rf"(?<=[0-9])(?: ?\^ ?\{{?|-)?{_TEXT}(?:st|nd|rd|th)\b(?: ?\}}){{0,2}}")
+_HOUR = re.compile(
+    rf"(?P<hour>[0-9]{{1,2}})(?P<minutes>:00)?"
+    rf"(?:{_TEXT}(?P<word>(?P<half>[ap])\.? ?m\.?|o['’]clock) ?\}}?)?",
+    re.IGNORECASE,
+)
 _GROUPING = str.maketrans("", "", ", ")
 _HALF_SIXTH = Fraction(1, 2_000_000)
 _COARSEST = Fraction(1, 20_000)
@@ -51,7 +58,11 @@ def read_number(text: str, *, gold: bool = False) -> Number | None:
         text: LaTeX without layout.
         gold: it is a gold answer, in which a single letter is a variable and never a unit.
     """
-    text = text.strip("€£¥₹ ")
+    text = _ORDINAL.sub("", text.strip("€£¥₹ "))
+    # A gold `3:00` may be a duration or a ratio.
+    if (time := _HOUR.fullmatch(text)) and (time["word"] or (time["minutes"] and not gold)):
+        half = [f"{time['half'].lower()}m"] if time["half"] else []
+        return Number(Fraction(time["hour"]), False, False, frozenset(half))
     sign = 1
     if text[:1] in ("-", "+"):
         sign = -1 if text[0] == "-" else 1

@@ -16,7 +16,8 @@ _UNIT_LAYOUT = re.compile(r"\\(?:text|textrm|mathrm|mbox|rm|frac)(?![A-Za-z])")
 _UNIT = re.compile(r"(?:[ /*()]|\\(?:cdot|times)(?![A-Za-z])|[A-Za-zΩÅµ]|\^ *(?:-?[0-9]|\\circ))*")
 _SYMBOL = re.compile(
     "(?:da|[YZEPTGMkhdcmµunpf])?(?:m|g|s|A|K|mol|Hz|N|Pa|J|W|C|V|F|Ω|S|T|H|L|l|eV|bar|cal|pc)|"
-    "h|hr|hrs|min|yr|yrs|ft|in|mi|mph|lb|lbs|oz|Å|cd|of|by|at|[kMG]?Wh|rpm|mpg|kph|sq|hp"
+    "h|hr|hrs|min|yr|yrs|ft|in|mi|mph|lb|lbs|oz|Å|cd|of|by|at|[kMG]?Wh|rpm|mpg|kph|sq|hp|"
+    "[kKMGT](?:B|bps)|[bw]pm|fps|gp[hm]"
 )
 _NO_UNIT_TEXT = """
 hundred thousand million billion trillion dozen score half third quarter pi sqrt squared cubed
@@ -73,12 +74,14 @@ def read_unit(text: str, *, gold: bool = False) -> frozenset[str] | None:
     if not words or (gold and len("".join(words)) == 1 and not marked):
         return frozenset(map(_standard, words)) if "\\circ" in bare else None
     for word in words:
-        if _SYMBOL.fullmatch(word):
+        # `85 MPH`. In a gold answer two capitals may be a code, as in `12 KM`.
+        is_capitalized = bare[0] == " " and len(word) > (2 if gold else 1)
+        if _SYMBOL.fullmatch(word) or (is_capitalized and _SYMBOL.fullmatch(word.lower())):
             continue
         is_name = gold and word[0].isupper() and not marked and _standard(word) not in _STANDARD
         if bare[0] != " " or len(word) < 3 or is_name or not (marked or is_word(word)):
             return None
-    names = (name for word in words for name in _COMPOUNDS.get(word, (_standard(word),)))
+    names = (name for word in words for name in _COMPOUNDS.get(word.lower(), (_standard(word),)))
     return frozenset(names) - _FILLERS
 
 

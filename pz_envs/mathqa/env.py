@@ -3,7 +3,7 @@ r"""The mathematics environment: one problem an episode, one or several tries.
 The reply's ``<answer>`` tag or ``\boxed{}`` holds the answer (see ``replies``; a line "Answer: 5"
 or a last sentence with one value will do too), which ``grading`` compares with the gold answer.
 Success means graded right; nothing else scores. A reply that cannot be read, and an answer longer
-than ``MAX_ANSWER``, use up a try.
+than ``MAX_ANSWER``, use up a try. A reply that was cut must state its answer.
 """
 
 from __future__ import annotations

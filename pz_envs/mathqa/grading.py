@@ -26,7 +26,7 @@ from pz_envs.mathqa._judge import SharedJudge
 from pz_envs.mathqa._numbers import read_number, same_number
 from pz_envs.mathqa._sentences import is_sentence, read_stated, read_value
 from pz_envs.mathqa._solutions import split_list, without_names
-from pz_envs.mathqa._units import VARIABLE, without_unit
+from pz_envs.mathqa._units import VARIABLE, read_unit, without_unit
 from pz_envs.mathqa._words import TEXT_COMMAND, is_number_row, is_text, same_words
 from pz_envs.notation import latex, plain
 
@@ -146,13 +146,28 @@ def is_number(gold: str) -> bool:
     return read_number(without_names(_strip_layout(gold))[1], gold=True) is not None
 
 
+def normalize_answer(answer: str, question: str = "") -> str:
+    """Return a text that answers share if they state the same number, or the same words."""
+    answer = answer[:MAX_ANSWER]
+    if is_sentence(answer) and not is_number(answer):
+        value = read_value(answer, is_number=False, question=question)
+        answer = value or read_stated(answer) or answer
+    text = without_names(_strip_layout(answer))[1]
+    if (number := read_number(text)) is not None:
+        return f"{number.value}{'%' * number.percent}"
+    text = text.replace(" ", "")
+    return text.casefold() if text.isalpha() else text
+
+
 def _for_math_verify(gold: str, answer: str) -> tuple[str, str]:
     """Return both as math-verify must see them: it knows no ``1e5``, and drops a final ``m``."""
     gold, answer = (_EXPONENTIAL.sub(r" \\times 10^{\1}", side) for side in (gold, answer))
     answer = without_unit(answer, gold)
     if "," not in gold:
         answer = _THOUSANDS.sub("", answer)
-    if not VARIABLE.search(TEXT_COMMAND.sub("", gold)):
+    last = _LAST_VARIABLE.search(answer)
+    ends_in_variable = last and read_unit(last[0]) is None and not answer.endswith("^o")
+    if not (ends_in_variable or VARIABLE.search(TEXT_COMMAND.sub("", gold))):
         return gold, answer
     return _LAST_VARIABLE.sub(r"\g<0> \\quad", gold), _LAST_VARIABLE.sub(r"\g<0> \\quad", answer)
 

@@ -183,11 +183,25 @@ def test_commands_agree_whatever_their_case_and_spaces() -> None:
     assert (text, notes["votes"]) == (replies[1], 2)
 
 
+def test_untagged_replies_vote_as_the_game_reads_them() -> None:
+    replies = ["<answer>4</answer>", "I add.\nAnswer: 18\nBye!", "So she earns 18 dollars."]
+    text, notes = voted(replies)
+    assert (text, notes["votes"]) == (replies[1], 2)
+    assert voted(["<answer>no</answer>", "Yes", "yes."])[0] == "Yes"
+    assert voted(["<action>-</action>", "+", "Up.\n+"], LINE)[0] == "+"
+
+
 def test_replies_without_a_tag_have_no_vote() -> None:
     text, notes = voted(["well", "well", "<answer>4</answer>"])
     assert (text, notes["votes"]) == ("<answer>4</answer>", 1)
-    text, notes = voted(["well", "hm"])
-    assert (text, notes["votes"]) == ("well", 0)
+    text, notes = voted(["<think>well", "<think>hm"])
+    assert (text, notes["votes"]) == ("<think>well", 0)
+
+
+def test_game_is_told_of_a_cut_reply() -> None:
+    model = ScriptedModel(["Let us try each operation on these numbers.\n1 + 2 + 3 + 4 + 5"])
+    (trajectory,) = play(load_agent("zeroshot", model=model, kwargs={"max_new_tokens": 50}))
+    assert "cut at the token limit" in trajectory.final_observation
 
 
 def test_candidates_are_counted_against_the_limit_on_tokens() -> None:
