@@ -30,6 +30,7 @@ import pydantic
 from pz_agents.algorithms import Algorithm, Credit, grpo
 from pz_agents.algorithms.credit import group_advantages, overlong_penalty
 from pz_agents.algorithms.rows import rewards_of, rows_with
+from pz_agents.algorithms.turns import split_turns
 from pz_agents.rollout.programs import RolloutContext, Task, single
 from pz_agents.types import Trajectory
 from pz_envs.errors import ConfigError
@@ -108,6 +109,7 @@ def program(context: RolloutContext, tasks: Sequence[Task]) -> Iterator[Trajecto
 
 def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     """Give group advantages of the punished rewards to rollouts of groups that teach something."""
+    trajectories = split_turns(trajectories)
     names = [item.group_id for item in trajectories]
     rewards = rewards_of(trajectories)
     played = len({name for name, reward in zip(names, rewards, strict=True) if reward == reward})

@@ -17,6 +17,8 @@ slow ones. The loss is GRPO's; rollouts whose advantages are all 0 are left out.
 The paper takes states for equal where their observations are the same text. Here the environment
 says which state it is in (``TextEnv.state_key``), and each turn keeps a hash of that in its notes,
 so that it goes wherever episodes go. Turns without one are told apart by their observations.
+
+The settings ``anchor_states=observations`` and ``advantages_over=turns`` give the authors' code.
 """
 
 from __future__ import annotations
@@ -34,8 +36,15 @@ import pydantic
 from numpy.typing import NDArray
 
 from pz_agents.algorithms import Algorithm, Credit, grpo
-from pz_agents.algorithms.credit import STD_EPSILON, gae, group_advantages
+from pz_agents.algorithms.credit import STD_EPSILON, group_advantages
 from pz_agents.algorithms.rows import rewards_of, rows_of
+from pz_agents.algorithms.turns import (
+    TURN_EPSILON,
+    compares_turns,
+    rows_by_turn,
+    turn_advantages,
+    turn_returns,
+)
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.protocols import Agent, EndsEpisodes, StartsEpisodes
 from pz_agents.rollout.programs import RolloutContext, Task, single
@@ -110,10 +119,7 @@ def _warn_of_penalties(agent: Agent, options: Options) -> None:
 def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     """Give the tokens of every turn their rollout's advantage and their turn's."""
     turns = [(item, step) for item in trajectories for step in item.steps]
-    lengths = [len(item.steps) for item in trajectories]
-    rewards = [step.reward if item.status == "ok" else np.nan for item, step in turns]
-    # With values of 0 and lambda 1, generalised advantages are discounted returns.
-    returns, _ = gae(rewards, np.zeros(len(turns)), lengths, gamma=options.gamma, lam=1.0)
+    returns = turn_returns(trajectories, options.gamma)
     refused = np.array([step.format_error or not step.valid for _, step in turns], np.bool_)
     back = np.array([again for item in trajectories for again in _revisits(item.steps)], np.bool_)
     returns = returns - options.invalid_penalty * refused
@@ -135,6 +141,8 @@ def credit_by_state(
     ``returns`` [T] and ``states`` [T] are of the turns of all rollouts, in order. ``epsilon`` is
     added to the deviation of a state's returns.
     """
+    if compares_turns(trajectories):
+        return _credit_over_turns(trajectories, returns, states, omega, scale)
     groups = [item.group_id for item in trajectories]
     rollouts = group_advantages(rewards_of(trajectories), groups, scale=scale)
     compared = group_advantages(returns, states, scale=scale, epsilon=epsilon)
@@ -149,6 +157,25 @@ def credit_by_state(
         "groups": rollouts.groups,
         "usable_groups": len(usable),
         "compared_turns": float(compared.used.sum()) / max(len(states), 1),
+    }
+    return Credit(rows, stats)
+
+
+def _credit_over_turns(
+    trajectories: Sequence[Trajectory],
+    returns: NDArray[np.float64],
+    states: Sequence[str],
+    omega: float,
+    scale: Literal["group", "none"],
+) -> Credit:
+    """Do what ``credit_by_state`` does, with A_E over the group's turns, and train every turn."""
+    in_group = turn_advantages(trajectories, scale)
+    in_state = group_advantages(returns, states, scale=scale, epsilon=TURN_EPSILON)
+    rows = rows_by_turn(trajectories, in_group.values + omega * in_state.values)
+    stats = {
+        "groups": in_group.groups,
+        "usable_groups": len({row.group_id for row in rows if row.advantages.any()}),
+        "compared_turns": float(in_state.used.sum()) / max(len(states), 1),
     }
     return Credit(rows, stats)
 
@@ -173,6 +200,8 @@ def _with_state(action: Action, turn: Turn) -> Action:
 
 def state_of(step: Step) -> str:
     """Return the hash of the state that a turn began in, or else of its observation."""
+    if step.notes.get("anchor_states") == "observations":
+        return _hash(step.observation)
     return str(step.notes.get("state") or _hash(step.observation))
 
 

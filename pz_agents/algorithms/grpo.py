@@ -13,7 +13,7 @@ where k3_t estimates KL(pi || reference) and c, the weight of the entropy H_t, i
 set. The paper averages within each rollout first (``aggregation: seq_mean_token_mean``, which takes
 rows: a rollout whose context is cut on the way is several); the default here is the mean over
 tokens, which does not favour short wrong answers. Groups whose rewards are all equal are left out
-and counted.
+and counted. With the setting ``advantages_over=turns``, the advantages are those of ``turns.py``.
 
 These differ from it in options only:
 
@@ -60,6 +60,7 @@ from pz_agents.algorithms.losses import (
     sequence_ratio,
 )
 from pz_agents.algorithms.rows import rewards_of, rows_with
+from pz_agents.algorithms.turns import compares_turns, rows_by_turn, turn_advantages
 from pz_agents.rollout.programs import single
 from pz_agents.types import Trajectory
 from pz_envs.seeding import generator
@@ -114,13 +115,14 @@ class Options(ClipOptions):
 
 def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     """Give every sampled token its rollout's group advantage; a failed rollout has no reward."""
-    advantages = group_advantages(
-        rewards_of(trajectories), [item.group_id for item in trajectories], scale=options.scale
-    )
-    return Credit(
-        rows_with(trajectories, advantages),
-        {"groups": advantages.groups, "usable_groups": advantages.usable},
-    )
+    if compares_turns(trajectories):
+        advantages = turn_advantages(trajectories, options.scale)
+        rows = rows_by_turn(trajectories, advantages.values)
+    else:
+        groups = [item.group_id for item in trajectories]
+        advantages = group_advantages(rewards_of(trajectories), groups, scale=options.scale)
+        rows = rows_with(trajectories, advantages)
+    return Credit(rows, {"groups": advantages.groups, "usable_groups": advantages.usable})
 
 
 def shuffled_credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:

@@ -38,6 +38,7 @@ from pz_agents.algorithms.losses import (
     ratio_stats,
 )
 from pz_agents.algorithms.rows import rewards_of, rows_with
+from pz_agents.algorithms.turns import split_turns
 from pz_agents.rollout.programs import single
 from pz_agents.types import Trajectory
 from pz_envs.errors import ConfigError
@@ -92,6 +93,7 @@ class Options(MirrorOptions):
 
 def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     """Give every sampled token its rollout's reward against the baseline, reweighted if asked."""
+    trajectories = split_turns(trajectories)
     rewards = rewards_of(trajectories)
     groups = [item.group_id for item in trajectories]
     advantages = group_advantages(

@@ -32,6 +32,7 @@ from pz_agents.algorithms.credit import explained_variance, gae, whiten
 from pz_agents.algorithms.grpo import ClipOptions, loss
 from pz_agents.algorithms.losses import Loss, Totals, aggregate, keep
 from pz_agents.algorithms.rows import TrainRow, rows_of
+from pz_agents.algorithms.turns import subtract_penalties
 from pz_agents.config import Settings
 from pz_agents.rollout.programs import single
 from pz_agents.types import Trajectory
@@ -89,7 +90,7 @@ class Options(ClipOptions, CriticSettings):
 def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     """Return the rows of every episode that did not fail, with the rewards of their tokens."""
     kept = [item for item in trajectories if item.status == "ok"]
-    rows = [row for item in kept for row in rows_of(item, advantage=0.0)]
+    rows = [row for item in kept for row in rows_of(subtract_penalties(item), advantage=0.0)]
     groups = {item.group_id for item in kept}
     return Credit(rows, {"groups": len(groups), "usable_groups": len(groups)})
 

@@ -67,7 +67,7 @@ from pz_agents.models.network.architecture import (
 )
 from pz_agents.models.network.trie_layers import reads_tries
 from pz_agents.models.weights.adapters import without_adapter
-from pz_agents.training.schedules import Schedule
+from pz_agents.training.schedules import Schedule, StepSchedule
 from pz_agents.training.settings import RankSettings, TrainSettings, algorithm_options
 from pz_agents.types import _UNSCORED, Trajectory
 
@@ -150,6 +150,16 @@ def group_numbers(rows: Sequence[TrainRow]) -> list[int]:
     """Return the number of each row's group, in order of appearance."""
     indices: dict[str, int] = {}
     return [indices.setdefault(row.group_id, len(indices)) for row in rows]
+
+
+def split_by_turns(rows: Sequence[TrainRow], turns: int) -> list[Indices]:
+    """Return mini-batches of consecutive rows, each with ``turns`` turns; the last may have fewer.
+
+    A row of several turns stays whole, in the mini-batch where it begins.
+    """
+    counts = np.array([len(np.unique(row.turns[row.mask & (row.turns >= 0)])) for row in rows])
+    numbers = (np.cumsum(counts) - counts) // turns
+    return np.split(np.arange(len(rows)), np.flatnonzero(np.diff(numbers)) + 1)
 
 
 def micro_batch(
@@ -278,6 +288,10 @@ class RowUpdater(Updater):
         if shards is not None:
             for network in self._networks:
                 reads_tries(network)  # remembered: it cannot be tried on shards
+        course, warmup = settings.schedule, settings.warmup_updates
+        schedule = Schedule(course, warmup, settings.steps * settings.updates_per_step)
+        if settings.updates_by_turns:
+            schedule = StepSchedule(course, warmup, settings.steps)
         super().__init__(
             module,
             learning_rate=settings.learning_rate,
@@ -285,11 +299,7 @@ class RowUpdater(Updater):
             autocast=autocast_type(settings.precision, learning_device(module, settings), module),
             lora_rank=settings.lora_rank,
             seed=settings.seed,
-            schedule=Schedule(
-                settings.schedule,
-                settings.warmup_updates,
-                settings.steps * settings.updates_per_step,
-            ),
+            schedule=schedule,
             budget=settings.max_tokens_per_microbatch,
             passes=settings.iterations,
             ranks=settings,
@@ -306,16 +316,18 @@ class RowUpdater(Updater):
         targets: Mapping[str, Sequence[NDArray[np.float32]]] | None = None,
         minibatches: Sequence[NDArray[np.intp]] = (),
     ) -> StepRows:
-        """Return the rows of a step, shuffled into mini-batches where there are several a pass.
+        """Return the rows of a step, cut into mini-batches where there are several a pass.
 
-        These differ by one row at most. Rows that are known not to fit into memory are cut.
-        ``targets`` are what a critic learns, [L] of each row, by name. With one update a pass,
-        the caller may give its own ``minibatches``.
+        `policy_update_steps` shuffles them, and `turns_per_update` does not. Rows that are known
+        not to fit into memory are cut. ``targets`` are what a critic learns, [L] of each row, by
+        name. With one update a pass, the caller may give its own ``minibatches``.
         """
         settings = self.settings
         minibatches = minibatches or [np.arange(len(rows))]
         if settings.policy_update_steps > 1:
             minibatches = np.array_split(self._shuffle(rows), settings.policy_update_steps)
+        elif settings.updates_by_turns:
+            minibatches = split_by_turns(rows, settings.turns_per_update)
         shares = None if settings.agent == "zeroshot" else episode_shares(rows)
         step = StepRows(
             rows=rows,

@@ -203,5 +203,5 @@ def _count_passes(settings: TrainSettings) -> float:
     uses_own_old = settings.correction != "none" or not (
         settings.max_staleness or imitates(settings.algorithm)
     )
-    old_pass = uses_own_old and settings.policy_update_steps > 1
+    old_pass = uses_own_old and (settings.policy_update_steps > 1 or settings.updates_by_turns)
     return settings.iterations * update * (1 + has_critic) + has_critic + has_reference + old_pass

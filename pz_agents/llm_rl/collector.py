@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from pz_agents.algorithms import Algorithm, imitates, load_algorithm
+from pz_agents.algorithms.turns import NOTED_SETTINGS, note_settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.env import DataEnv, Questions
 from pz_agents.data.mixture import ORDERED, Mixture, Split, run_mixture
@@ -114,6 +115,13 @@ class Player:
     def _make_env(self, split: Literal["train", "eval"], environment: RunEnv) -> Any:
         return env_factory(self.settings, self.agent, split, self._mixture, environment)
 
+    def _make_limits(self, environment: RunEnv) -> Limits:
+        return Limits(
+            turns=environment.max_turns,
+            invalid_streak=self.settings.max_invalid_streak,
+            repeats=self.settings.max_repeats,
+        )
+
     def _agent(self, *, evaluation: bool) -> Any:
         record = self.make_record() if evaluation else self.record
         play = record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
@@ -170,7 +178,7 @@ class Player:
         context = RolloutContext(
             agent=self.agent,
             make_env=self._make_env("train", environment),
-            limits=Limits(turns=environment.max_turns),
+            limits=self._make_limits(environment),
             seed=settings.seed,
             concurrency=settings.concurrency,
             group_size=settings.group_size,
@@ -228,9 +236,12 @@ class Player:
     ) -> list[Trajectory]:
         """Return the episodes with what the settings' function and reward model pay for them.
 
-        Training episodes also pay ``format_penalty``.
+        Training episodes also pay ``format_penalty``, and get the settings that credit rules read.
         """
         paid = self._pay(played, split)
+        noted = self.settings.model_dump(include=set(NOTED_SETTINGS), exclude_defaults=True)
+        if noted and split == "train":
+            paid = [note_settings(item, noted) for item in paid]
         penalty = self.settings.format_penalty if split == "train" else 0.0
         return floor_stopped([penalize_format(item, penalty) for item in paid] if penalty else paid)
 
@@ -283,7 +294,7 @@ class Player:
                 environment.row.id,
                 [number - first for number in numbers if 0 <= number - first < MAX_EPISODES],
                 env_kwargs=environment.env_kwargs,
-                limits=Limits(turns=environment.max_turns),
+                limits=self._make_limits(environment),
                 seed=settings.seed,
                 concurrency=min(settings.concurrency, max(len(numbers), 1)),
                 together=self._together,

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.algorithms.returning import count_scout_turns, has_returned
+from pz_agents.algorithms.turns import is_malformed
 from pz_agents.prompting.reflect_retry import pivot_of
 from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import COPIES, REPLAY, Trajectory, drop_untold, reached_limit, share_cut
@@ -19,7 +20,8 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
     ``reward`` and ``success`` are also only of those that began at the game's start.
     ``episodes`` counts all that the model played, retries and rejected groups too, and
     ``played_turns`` all turns that were sent to the game.
-    ``invalid_actions`` is the share of actions that were refused.
+    ``invalid_actions`` is the share of actions that were refused, and ``well_formed`` that of the
+    model's replies that had the form which the agent and the environment ask for.
 
     ``cut_replies`` is the share of replies that ended at their greatest length, ``truncated`` that
     of episodes that a limit ended (``truncated_turns``, ``_tokens`` and ``_time`` say which), and
@@ -52,6 +54,8 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
         "failed": float(sum(item.status == "failed" for item in trajectories)),
         "staleness": version - _mean([float(number) for number in versions]) if versions else 0.0,
     }
+    if answered := [step for item in first for step in item.steps if step.replies]:
+        metrics["well_formed"] = _mean([float(not is_malformed(step)) for step in answered])
     if any("tool_calls" in step.notes for step in steps):
         notes = [step.notes for item in first for step in item.steps]
         calls = sum(len(note.get("tool_calls", ())) for note in notes)

@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents._legacy.checkpoints import upgrade_updater_state
-from pz_agents.algorithms import imitates
+from pz_agents.algorithms import imitates, learns_from_rewards
 from pz_agents.algorithms.context import CreditContext, assign_credit
+from pz_agents.algorithms.penalty_probe import ignores_penalty
 from pz_agents.cluster.fleet import Fleet, capacity
 from pz_agents.cluster.node_needs import check_nodes
 from pz_agents.cluster.placement import reserve_resources
@@ -158,6 +159,7 @@ class LanguageModelTrainer(Trainer):
         self.whole = [updater.state() for updater in self.updaters]
         self.policy.version = self.learner.updates
         self.stale = 0
+        self._penalty_metrics: dict[str, float] = {}
         self._sample = RolloutSample(
             self.folder, self.done, settings.steps, self.policy.chat.decode_prompt
         )
@@ -273,6 +275,8 @@ class LanguageModelTrainer(Trainer):
     def learn(self, step: int) -> dict[str, float]:
         """Update the policy from the collected episodes and return the step's metrics."""
         episodes = self._episodes
+        if self.settings.malformed_penalty and not self._penalty_metrics:
+            self._probe_penalty(step)
         with self.state.restore() as state:
             context = CreditContext(step, state, self._fetch_policy, self.learner.score_rows)
             rows, credit_metrics = self._compute_advantages(episodes, context)
@@ -285,6 +289,7 @@ class LanguageModelTrainer(Trainer):
             **episode_metrics(episodes, self.policy.version),
             **self.collector.metrics_by_env(episodes),
             **credit_metrics,
+            **self._penalty_metrics,
             **learned.metrics,
             **self.collector.progress(step),
             "rows": float(len(rows)),
@@ -309,6 +314,22 @@ class LanguageModelTrainer(Trainer):
         self.done = step
         self.whole = [updater.state() for updater in self.updaters]
         return metrics | update_metrics
+
+    def _probe_penalty(self, step: int) -> None:
+        """Record, for the step's metrics and a table's page, whether the penalty has no effect."""
+        if not learns_from_rewards(self.settings.algorithm):
+            return
+        algorithm, options = self.collector.algorithm, self.collector.options
+        with self.state.restore() as state:
+            is_ignored = ignores_penalty(algorithm, options, self._episodes, step, state)
+        if is_ignored is not None:
+            self._penalty_metrics = {"ignores_penalty": float(is_ignored)}
+        if is_ignored:
+            _logger.warning(
+                "the credit rule ignores `malformed_penalty`. To get it, begin a rule that reads "
+                "only rewards with `trajectories = split_turns(trajectories)`; other rules have "
+                "`turn_scores` and `turn_returns`. All are in pz_agents.algorithms.turns"
+            )
 
     def _compute_advantages(
         self, episodes: Sequence[Trajectory], context: CreditContext

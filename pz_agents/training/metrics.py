@@ -169,6 +169,7 @@ _UNLESS_ZERO = {
     "retries": "improve {improve:.2f}",
     "archive/cells": "best found {archive/best_score:g}",
     "env_success": "env success {env_success:.3f}",
+    "shows_form": "well-formed {well_formed:.0%}",
     "stale_groups": "stale {stale_groups:.0f}",
     "failed_episodes": "failed episodes {failed_episodes:.0f}",
     "failed_priors": "failed priors {failed_priors:.0f}",
@@ -214,6 +215,7 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
             if name.startswith("eval_") or name.rpartition("/")[2] not in _OF_THE_EXPERT
         }
     shown: dict[str, Any] = {**metrics, "cut": share_of_cut_replies(metrics)}
+    shown["shows_form"] = metrics.get("well_formed", 1) < 1 or "ignores_penalty" in metrics
     searches = metrics.get("validation/searches", 1)
     shown["validated_player"] = "search wins" if searches else "critic wins"
     if metrics.get("sampled_tokens"):

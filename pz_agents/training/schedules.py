@@ -109,6 +109,34 @@ class Schedule:
         self._plateau.waited = int(state["waited"])
 
 
+class StepSchedule(Schedule):
+    """A schedule for a run whose number of updates is not known: its course moves once a step."""
+
+    def __init__(self, course: Course, warmup: int, steps: int) -> None:
+        super().__init__(course if isinstance(course, int) else "constant", warmup, steps)
+        self._step_course: Course = course
+        self._steps, self._steps_done = steps, 0
+
+    def rate(self, updates: int) -> float:
+        """Return the fraction for an update of the present step."""
+        share = fraction(self._step_course, self._steps_done, 0, self._steps)
+        return share * super().rate(updates)
+
+    def observe(self, reward: float) -> None:
+        """Take note that a step has ended, with this reward."""
+        super().observe(reward)
+        self._steps_done += 1
+
+    def state(self) -> dict[str, float]:
+        """Return what ``load_state`` needs to go on."""
+        return {**super().state(), "steps_done": float(self._steps_done)}
+
+    def load_state(self, state: Mapping[str, float]) -> None:
+        """Go on from ``state()``."""
+        super().load_state(state)
+        self._steps_done = int(state["steps_done"])
+
+
 class EarlyStopping(Settings):
     """When to stop before the last step."""
 

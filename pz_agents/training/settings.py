@@ -454,6 +454,10 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     iterations: int = pydantic.Field(default=1, ge=1)
     """Passes over the sequences of one step."""
 
+    turns_per_update: int = pydantic.Field(default=0, ge=0)
+    """Take one update for each so many turns, in the order of their episodes, as verl-agent does;
+    0: off. A `policy_update_steps` above 1 replaces it."""
+
     correction: Literal[
         "none", "token_truncate", "token_mask", "seq_truncate", "seq_mask", "geo"
     ] = "none"
@@ -480,6 +484,24 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     format_penalty: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
     """Subtracted once from the return of a training episode that has a malformed reply. With
     `env_kwargs.reply_format=tags`, a reply without its tag is malformed too."""
+
+    advantages_over: Literal["episodes", "turns"] = "episodes"
+    """What a group's mean and deviation are taken over. With `turns`, as in verl-agent, each turn
+    has its episode's reward, and GRPO and GiGPO also train on groups with equal rewards."""
+
+    malformed_penalty: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
+    """Subtracted from the score of each turn with a malformed reply, and of no other turn; needs
+    `advantages_over=turns`. A well-formed command that the game refuses costs nothing."""
+
+    anchor_states: Literal["states", "observations"] = "states"
+    """What is equal in the turns that GiGPO compares: the game's state, or the observation, as in
+    verl-agent."""
+
+    max_invalid_streak: int = pydantic.Field(default=10, ge=1)
+    """Invalid actions in a row that end an episode."""
+
+    max_repeats: int = pydantic.Field(default=20, ge=1)
+    """Repeats of one action without any change that end an episode."""
 
     eval_temperature: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
     """Temperature of held-out episodes, which pick the best checkpoint; 0 is greedy."""
@@ -633,6 +655,15 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
         return self
 
     @pydantic.model_validator(mode="after")
+    def _check_penalty(self) -> TrainSettings:
+        if self.malformed_penalty and self.advantages_over != "turns":
+            raise ConfigError(
+                f"`malformed_penalty` ({self.malformed_penalty:g}) comes off single turns; set "
+                "`advantages_over=turns` too. For a penalty on the episode, take `format_penalty`"
+            )
+        return self
+
+    @pydantic.model_validator(mode="after")
     def _check_layers(self) -> TrainSettings:
         if self.trained_layers and self.lora_rank:
             raise ConfigError(
@@ -679,8 +710,13 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
 
     @property
     def updates_per_step(self) -> int:
-        """Optimizer steps that the rows of one step get."""
+        """Optimizer steps that the rows of one step get; the least, where it updates by turns."""
         return self.iterations * self.policy_update_steps
+
+    @property
+    def updates_by_turns(self) -> bool:
+        """Whether `turns_per_update` decides the mini-batches."""
+        return self.turns_per_update > 0 and self.policy_update_steps == 1
 
     @property
     def has_fleet(self) -> bool:

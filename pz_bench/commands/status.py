@@ -54,7 +54,7 @@ _STYLES = {
 _ORDER = ("running", "failed", "locked", "owed", "done", "not_run")
 _COLUMNS = ("id", "state", "cell", "progress", "left", "score %", "success %", "training")
 _LESS = ("training", "success %", "left", "score %", "id")
-_METRICS = ("score", "success", "reward", "loss", "kl")
+_METRICS = ("score", "success", "well_formed", "reward", "loss", "kl")
 _OLD_TASKS, _NO_TABLE = "old tasks", "in no table"
 _MARKS = {
     _OLD_TASKS: "an earlier release evaluated it on other tasks; not ranked against newer cells",

@@ -12,17 +12,14 @@ leaderboard:
   datasets: [alfworld]
   departures:
     - An evaluation plays each of the 140 seen games once. verl-agent draws 128 of them at random.
-    - verl-agent takes 0.1 from the score of each turn with a malformed reply. pz takes 0.1 times the
-      share of such turns from the episode's last reward, so that any algorithm gets the penalty. GiGPO's
-      returns discount it like any reward.
-    - verl-agent takes a group's mean and deviation over its turns, so long episodes weigh more. pz
-      takes them over episodes, and trains on no group whose advantages are all 0.
-    - pz's GiGPO compares turns that began in the same state of the game. verl-agent compares those
-      with the same observation.
-    - A step has 16 updates. verl-agent takes one for each 256 turns, which is 25 at most.
-    - AdamW has no weight decay. verl-agent has 0.01.
-    - In training and its evaluations, 10 refused commands in a row, or 20 repeats of one, end an
-      episode. The final evaluation plays on, as verl-agent always does.
+    - The loss is the mean over all tokens of an update. verl-agent averages each micro-batch first, so
+      its loss depends on the number of GPUs.
+    - verl-agent pads a step with copies of random turns, and deals the turns to its GPUs by length
+      before it cuts them into updates. pz adds no copies, and cuts the turns in their order.
+    - Returns and advantages are computed in float64. verl-agent's float32 can give equal returns
+      advantages of up to 0.5.
+    - AdamW has no weight decay. verl-agent has 0.01, which at this learning rate changes no float32
+      weight.
     - A given command, such as an expert's, is quoted with an empty thought. verl-agent quotes none.
     - The prompt and the settings are those of February 2026. The published figures are from before
       verl-agent's update of June 2025, which by its README raised GiGPO's slightly.
@@ -68,9 +65,14 @@ rows:
       group_size: 8
       max_new_tokens: 512
       env_reward: 10
-      reward_function: pz_bench.protocol.rewards:penalize_malformed
+      reward_function: pz_bench.protocol.win_rewards:no_bonus
+      malformed_penalty: 0.1
+      advantages_over: turns
+      anchor_states: observations
+      max_invalid_streak: 1000
+      max_repeats: 1000
       learning_rate: 1.0e-6
-      policy_update_steps: 16
+      turns_per_update: 256
       options: {beta: 0.01, entropy_coef: 0.001, dual_clip: 3.0}
       eval_episodes: 140
       eval_every: 5
@@ -123,5 +125,5 @@ adjust:
     max_turns: 10 # more than an expert's prefix takes
     agent_kwargs: {max_new_tokens: 12}
     protocol: {prompt: {well_formed: "{{ reply | trim in commands }}"}}
-    train: {steps: 2, groups_per_step: 2, group_size: 4, max_new_tokens: 12, policy_update_steps: 1,
-            eval_episodes: 8, eval_every: 1}
+    train: {steps: 2, groups_per_step: 2, group_size: 4, max_new_tokens: 12, eval_episodes: 8,
+            eval_every: 1}

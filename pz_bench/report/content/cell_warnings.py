@@ -61,6 +61,8 @@ def collect_warnings(
 def _list_marks(cell: CellResult) -> Iterator[str]:
     for change in list_changes(cell, Effect.MARK, Effect.EVALUATE):
         yield f"begun by a release in which {change.sentence}"
+    if (cell.train_metrics or {}).get("last", {}).get("ignores_penalty"):
+        yield "its credit rule ignores the penalty on malformed replies (`malformed_penalty`)"
 
 
 def _list_other_defaults(cell: CellResult, seeds: Sequence[CellResult]) -> Iterator[str]:
