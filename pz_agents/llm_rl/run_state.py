@@ -11,6 +11,7 @@ import logging
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,10 +22,16 @@ from pz_agents.models import MEMORY_FOLDER
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import Learner
-from pz_agents.sdk.learning import call_method, list_missing_methods, read_stats, save_learner
+from pz_agents.sdk.learning import (
+    call_method,
+    explain_other_purpose,
+    list_missing_methods,
+    read_stats,
+    save_learner,
+)
 from pz_agents.sdk.loading import construct_agent, find_memory
 from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost
-from pz_agents.types import Trajectory
+from pz_agents.types import Step, Trajectory
 from pz_envs._records.splits import warn_once
 
 Files = Mapping[str, bytes]
@@ -35,6 +42,8 @@ STATE, AGENT = "state", "agent"
 
 _CHECKED_STEPS = 2
 """In so many steps a process checks that ``save`` and ``load`` lose nothing."""
+
+_COMMANDS = "admissible_commands"
 
 _logger = logging.getLogger(__name__)
 
@@ -99,6 +108,12 @@ class RunState:
         agent = construct_agent(spec, model=model, kwargs=kwargs)
         if list_missing_methods(agent):
             return agent
+        if not self.has_memory and (reason := explain_other_purpose(agent, spec)):
+            warn_once(
+                f"{reason}, so only its model is trained. For a memory that learns too, write "
+                "learn(self, trajectories), save(self, folder) and load(self, folder)"
+            )
+            return construct_agent(spec, model=model, kwargs=kwargs)
         if not self.has_memory:
             # It learns with the policy itself: the run's limit on a reply is meant for commands.
             learner = Learner(spec, self._model, kwargs, self._seed)
@@ -117,12 +132,27 @@ class RunState:
         with factory.restore(self._folder / path, training=True) as restored:
             yield restored
 
+    def note_commands(self, episode: Trajectory) -> Trajectory:
+        """Copy an episode's admissible commands into its notes, if a memory is to learn from it.
+
+        Workers and the store pass on notes, but no lists of commands.
+        """
+        if not self.has_memory:
+            return episode
+        steps = (
+            replace(step, notes={**step.notes, _COMMANDS: step.admissible_commands})
+            for step in episode.steps
+        )
+        return replace(episode, steps=tuple(steps))
+
     def learn(self, step: int, episodes: Sequence[Trajectory], state: Any) -> Learned:
         """Let each part learn from the episodes that did not fail. ``files`` stay as they are.
 
         ``state`` is the object of ``restore`` that the credit rule has seen.
         """
         whole = [episode for episode in episodes if episode.status != "failed"]
+        if self.has_memory:
+            whole = [replace(item, steps=tuple(map(_read_commands, item.steps))) for item in whole]
         is_checked = self._steps_learned < _CHECKED_STEPS
         self._steps_learned += 1
         files: dict[str, bytes] = {}
@@ -164,6 +194,13 @@ class RunState:
                 source = self._folder / path
             files |= _read(source, path)
         self.load(files)
+
+
+def _read_commands(step: Step) -> Step:
+    """Undo ``RunState.note_commands`` for one step."""
+    notes = dict(step.notes)
+    listed = notes.pop(_COMMANDS, None)
+    return replace(step, notes=notes, admissible_commands=None if listed is None else tuple(listed))
 
 
 def _save(learner: Any, part: _Part) -> Files:

@@ -38,6 +38,31 @@ def list_missing_methods(learner: Any) -> list[str]:
     return missing
 
 
+def explain_other_purpose(agent: Any, owner: str) -> str | None:
+    """Return why an agent's three methods only share their names with a learner's; else None.
+
+    It calls ``save`` and ``load``. If they name their argument ``folder``, they are meant for pz,
+    and a failure is left to be an error.
+    """
+    signatures = {name: inspect.signature(getattr(agent, name)) for name in _METHODS}
+    for name, signature in signatures.items():
+        try:
+            signature.bind(None)
+        except TypeError:
+            return f"{name}() of {owner} does not take one argument"
+    if "folder" in signatures["save"].parameters:
+        return None
+    with tempfile.TemporaryDirectory(prefix="pz-state-") as parent:
+        (folder := Path(parent, "memory")).mkdir()
+        try:
+            call_method(agent, "save", folder, owner)
+            with load_copy(agent, folder, owner):
+                return None
+        except AgentError as error:
+            cause = type(error.__cause__).__name__
+            return f"save() or load() of {owner} fails with a folder ({cause})"
+
+
 def call_method(learner: Any, name: str, argument: Any, owner: str) -> Any:
     """Return the result of the method ``name``, which may be ``async``.
 

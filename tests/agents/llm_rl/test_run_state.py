@@ -202,6 +202,28 @@ def test_memory_is_frozen_in_evaluation(settings, tmp_path, algorithm):
     assert [item.steps[0].notes for item in played] == [{"batches": 2, "turns": 1}] * 2
 
 
+@pytest.mark.parametrize(
+    "method",
+    [
+        "save(self, path):\n        path.write_text('')",
+        "load(self, path):\n        path.read_text()",
+        "learn(self):\n        pass",
+    ],
+)
+def test_methods_of_another_purpose_are_not_called(settings, tmp_path, caplog, method):
+    agent = NOTING.replace("folder", "path").partition("def metrics")[0]
+    (tmp_path / "noting.py").write_text(f"{agent}    def {method}")
+    train(settings(agent=f"{tmp_path}/noting.py:Noting", steps=1), tmp_path / "run")
+    assert column(tmp_path / "run", "agent/played") == [None]
+    assert "so only its model is trained" in caplog.text
+
+
+def test_failed_save_of_a_memory_is_an_error(settings, tmp_path):
+    (tmp_path / "noting.py").write_text(NOTING.replace("str(self.batches)", "self.batches"))
+    with pytest.raises(AgentError, match=r"save\(\) of .* raised"):
+        train(settings(agent=f"{tmp_path}/noting.py:Noting", steps=1), tmp_path / "run")
+
+
 def test_next_run_starts_with_the_policys_memory(settings, tmp_path):
     agent = f"{tmp_path}/noting.py:Noting"
     policy = train(settings(agent=agent, steps=1), tmp_path / "first")
