@@ -227,7 +227,7 @@ def _fit_to_model(
     settings = merge(played) if played.values else settings
     if has_rules and "auto_chosen" not in given:
         is_auto = names_auto(settings.preset)
-        if not is_auto:
+        if not (is_auto or settings.datasets):
             fetch_if_free(settings.env, settings.env_kwargs)  # the probe needs the game
         choices = choose_automatically(settings, {**chosen, **played.values})
         origins = {name: _AUTO if is_auto else explain_rule(name) for name in choices}

@@ -355,3 +355,11 @@ def test_taught_adapter_below_1b_gets_the_measured_rate(size, rate):
     model = f"Qwen/Qwen2.5-{size}-Instruct"
     settings = build("priorzero", model=model, world_model="text", preset_gpus="cpu")
     assert settings.language_learner.learning_rate == rate
+
+
+@pytest.mark.parametrize("algorithm", ["grpo", "sft"])
+def test_recommended_takes_a_file_of_questions(tmp_path, algorithm):
+    (tmp_path / "qa.csv").write_text("question,answer\nWhat is 1 + 1?,2\n")
+    given = {"algorithm": algorithm, "model": "mini", "datasets": [str(tmp_path / "qa.csv")]}
+    settings = build_settings({**given, "preset": "recommended"}, "test")
+    assert (settings.env, settings.max_turns) == ("pz/Data-v0", 1)
