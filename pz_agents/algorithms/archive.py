@@ -47,12 +47,14 @@ class Cell(NamedTuple):
         state: a hash of ``state_key``; None once the game is over.
         words: hashes of the words in its observation and its admissible commands.
         route: the commands that lead to it. In a turn's note, only that turn's command.
+        gain: the sum of the score's rises on the route. A turn's note has 0.
     """
 
     score: float
     state: int | None
     words: Sequence[int]
     route: Sequence[str]
+    gain: float = 0.0
 
 
 def read_cell(
@@ -72,23 +74,33 @@ def list_cells(episode: Trajectory) -> list[Cell]:
     cells = [Cell(*episode.steps[0].notes[START])]
     for step in episode.steps:
         if REACHED in step.notes:
-            cell = Cell(*step.notes[REACHED])
-            cells.append(cell._replace(route=[*cells[-1].route, *cell.route]))
+            before, cell = cells[-1], Cell(*step.notes[REACHED])
+            gain = before.gain + max(cell.score - before.score, 0.0)
+            cells.append(cell._replace(route=[*before.route, *cell.route], gain=gain))
     return cells
 
 
 class Archive:
     """At most ``MAX_CELLS`` cells, and how many episodes have seen each word.
 
+    The best route leads to the highest score. But a player who cannot stop there plays on, and may
+    pay for each turn. So a win is better if it gains as much on its way, with its costs left aside.
+
+    Args:
+        can_stop: the player can end the game at any score.
+
     Attributes:
-        best: the highest score with its shortest route; None until a score has risen.
+        best: the end of the best route; None until a score has risen or an episode has won.
+        ends_in_win: whether the best route was chosen as a win, and not for its score alone.
         is_shortened: whether the best route has been shortened and replayed.
         task_id: the game's.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, can_stop: bool = False) -> None:
         self.best: Cell | None = None
-        self.is_shortened = False
+        self.ends_in_win = self.is_shortened = False
+        self._can_stop = can_stop
+        self._win_gain = 0.0
         self.task_id = ""
         self._first_score = 0.0
         self._cells: list[Cell] = []
@@ -110,6 +122,8 @@ class Archive:
                     known[cell.score, cell.state] = cell
                 if cell.score > before.score:
                     self._note_gain(cell, cell.score - before.score)
+            if episode.success and cells[-1].state is None and not self._can_stop:
+                self._note_win(cells[-1])
             if episode.kind == REPLAY and self.best and not cells[0].route:
                 self.is_shortened = list(self.best.route) == cells[-1].route
         candidates = list(known.values())
@@ -123,8 +137,23 @@ class Archive:
     def _note_gain(self, cell: Cell, gain: float) -> None:
         self._gains = sorted({*self._gains, gain})[-MAX_CELLS:]
         best = self.best or Cell(self._first_score, None, (), ())
-        if (cell.score, -len(cell.route)) > (best.score, -len(best.route)):
-            self.best, self.is_shortened = cell, False
+        if self.ends_in_win:
+            is_better = cell.score > self._first_score + self._win_gain
+        else:
+            is_better = _rank(cell) > _rank(best)
+        if is_better:
+            self.best, self.ends_in_win, self.is_shortened = cell, False, False
+
+    def _note_win(self, cell: Cell) -> None:
+        if self.best is None:
+            is_better = True
+        elif self.ends_in_win:
+            is_better = _rank(cell) > _rank(self.best)
+        else:
+            is_better = self._first_score + cell.gain >= self.best.score
+        if is_better:
+            self.best, self.ends_in_win, self.is_shortened = cell, True, False
+            self._win_gain = max(self._win_gain, cell.gain)
 
     def draw(self, rng: np.random.Generator, max_turns: int) -> Cell | None:
         """Draw a cell to return to that leaves some of ``max_turns``; None if there is none."""
@@ -159,6 +188,7 @@ class Archive:
         """Write the archive into ``folder``."""
         values = {
             "best": self.best,
+            "win_gain": self._win_gain if self.ends_in_win else None,
             "is_shortened": self.is_shortened,
             "task_id": self.task_id,
             "first_score": self._first_score,
@@ -172,10 +202,16 @@ class Archive:
         """Read what ``save`` wrote."""
         values = json.loads((folder / "cells.json").read_bytes())
         self.best = Cell(*values["best"]) if values["best"] else None
+        self.ends_in_win = values.get("win_gain") is not None
+        self._win_gain = values.get("win_gain") or 0.0
         self.is_shortened, self._gains = values["is_shortened"], values["gains"]
         self.task_id, self._first_score = values["task_id"], values["first_score"]
         self._cells = [Cell(*cell) for cell in values["cells"]]
         self._counts = np.load(folder / "counts.npy")
+
+
+def _rank(cell: Cell) -> tuple[float, int]:
+    return cell.score, -len(cell.route)
 
 
 def _find_counters(cell: Cell) -> NDArray[np.int64]:

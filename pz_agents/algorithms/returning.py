@@ -12,6 +12,7 @@ only a note, which ``add_bonuses`` pays out for the credit rule.
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, NamedTuple
@@ -46,7 +47,9 @@ class _Watch:
         turns: what the route to that start has left of the turn limit.
         patience: turns after a gain.
         goal: the best route's score, for an episode that is to learn that route; else None.
+            It is infinite where the route ends in a win.
         states: of each turn of a route that the episode must keep to; else empty.
+        costs: the score that each turn of a route to a win loses; else empty.
     """
 
     score: float
@@ -54,6 +57,7 @@ class _Watch:
     patience: int = PATIENCE
     goal: float | None = None
     states: Sequence[int | None] = ()
+    costs: Sequence[float] = ()
 
     def note(
         self, env: TextEnv, reply: str, result: tuple[str, float, bool, bool, Info]
@@ -110,7 +114,9 @@ class _ReturningContext(RolloutContext):
             return episode
         episode = _add_note(episode, START, list(position.cell))
         if watch.goal is not None:
-            return episode
+            # An episode that is cut must not beat the route by the costs that it was spared.
+            spared = sum(watch.costs[len(episode.steps) - 1 :]) * (episode.truncated == "stopped")
+            return _add_note(episode, _BONUS, -spared, turn=-1)
         bonuses = iter(self.archive.list_bonuses(list_cells(episode)))
         steps = [
             replace(step, notes={**step.notes, _BONUS: next(bonuses, 0.0)})
@@ -141,6 +147,7 @@ def play_returning(
     scout: Scout,
     first_group: str,
     is_practice: bool,
+    keeps_group_size: bool = False,
 ) -> list[Trajectory]:
     """Play ``tasks`` by ``program``, from the states that the archive chooses.
 
@@ -154,6 +161,7 @@ def play_returning(
         scout: reaches the states.
         first_group: the id of the step's first group, which may be another worker's.
         is_practice: the other groups practise the best route, and do not explore.
+        keeps_group_size: a replay takes the place of its group's last attempt.
     """
     assert isinstance(context.agent, ZeroShot)
     limit = context.limits.turns
@@ -175,6 +183,12 @@ def play_returning(
 
     routes = {group: start.route for group, start in starts.items() if start.route}
     attempt = 4 * context.group_size  # above those of R3L's further episodes
+    if keeps_group_size and context.group_size > 1:
+        attempt = context.group_size - 1
+        for episode in [item for item in played if item.group_id in routes]:
+            if episode.attempt == attempt:
+                played.remove(episode)
+                scout_turns[episode.group_id] += len(episode.steps)
     specs = [
         replace(task.spec(attempt), key=f"{task.group_id}/{REPLAY}", kind=REPLAY)
         for task in tasks
@@ -189,7 +203,8 @@ def _start_in_cell(archive: Archive, scout: Scout, task: Task, limit: int) -> _S
     cell = archive.draw(generator(task.env_seed, "return"), limit)
     if cell is None or not (path := _follow(scout, task, cell, len(cell.route))):
         return None
-    return _Start(path[-1], _Watch(cell.score, limit - len(cell.route)))
+    position = path[-1]._replace(cell=path[-1].cell._replace(gain=cell.gain))
+    return _Start(position, _Watch(cell.score, limit - len(cell.route)))
 
 
 def _start_on_route(
@@ -198,11 +213,15 @@ def _start_on_route(
     if archive.best is None or not (path := _follow(scout, task, archive.best)):
         return None
     if is_first and not archive.is_shortened:
-        path = scout.shorten(path, PATIENCE)
+        path = scout.shorten(path, PATIENCE, must_win=archive.ends_in_win)
     first, *later = (position.cell for position in path)
-    scores = (cell.score for cell in (first, *later))
-    longest_wait = max(len(list(turns)) for _, turns in itertools.groupby(scores))
+    scores = [cell.score for cell in (first, *later)]
+    peaks = itertools.accumulate(scores, max)
+    longest_wait = max(len(list(turns)) for _, turns in itertools.groupby(peaks))
     watch = _Watch(first.score, limit, max(PATIENCE, longest_wait), later[-1].score)
+    if archive.ends_in_win:
+        costs = [max(before - after, 0.0) for before, after in itertools.pairwise(scores)]
+        watch = replace(watch, goal=math.inf, costs=costs)
     if not is_first:  # the turns after a mistake would only blur its blame
         watch = replace(watch, states=[cell.state for cell in later])
     return _Start(path[0], watch, later[-1].route)
@@ -221,16 +240,17 @@ def _follow(scout: Scout, task: Task, cell: Cell, skipped: int = 0) -> list[Posi
     return []
 
 
-def _add_note(episode: Trajectory, name: str, value: Any) -> Trajectory:
-    """Return an episode with one more note on its first turn, unless ``value`` is empty."""
+def _add_note(episode: Trajectory, name: str, value: Any, turn: int = 0) -> Trajectory:
+    """Return an episode with one more note on a turn, unless ``value`` is empty."""
     if not (episode.steps and value):
         return episode
-    first = replace(episode.steps[0], notes={**episode.steps[0].notes, name: value})
-    return replace(episode, steps=(first, *episode.steps[1:]))
+    steps = list(episode.steps)
+    steps[turn] = replace(steps[turn], notes={**steps[turn].notes, name: value})
+    return replace(episode, steps=tuple(steps))
 
 
 def add_bonuses(episode: Trajectory) -> Trajectory:
-    """Return an episode whose rewards include its bonuses for novelty."""
+    """Return an episode whose rewards include its bonuses for novelty, and its spared costs."""
     bonuses = [step.notes.get(_BONUS, 0.0) for step in episode.steps]
     if not any(bonuses):
         return episode
@@ -248,5 +268,5 @@ def has_returned(episode: Trajectory) -> bool:
 
 
 def count_scout_turns(episode: Trajectory) -> int:
-    """Return the turns of reaching a group's start and shortening; one of its episodes has them."""
+    """Return the turns of a group that are in none of its episodes; one of these has the count."""
     return int(episode.steps[0].notes.get(_SCOUT_TURNS, 0)) if episode.steps else 0

@@ -47,27 +47,31 @@ class Scout:
         first = _locate(self._env, observation, info, route[:skipped])
         return self._extend([first], route[skipped:])
 
-    def shorten(self, path: list[Position], longest_cut: int) -> list[Position]:
+    def shorten(
+        self, path: list[Position], longest_cut: int, *, must_win: bool = False
+    ) -> list[Position]:
         """Leave out runs of turns without a gain, wherever the other commands still earn each gain.
 
         Args:
-            path: what ``follow`` has returned; its last position has its highest score.
+            path: what ``follow`` has returned; it ends at its highest score, or in a win.
             longest_cut: most turns that are left out at once.
+            must_win: the shorter route must end in a win too.
         """
         last_turn = self.turns + _MAX_SHORTENING_TURNS
         for index in reversed(range(len(path) - 1)):
             start, rest = path[index], path[index + 1 :]
-            idle = next(n for n, later in enumerate(rest) if later.cell.score > start.cell.score)
+            gains = (n for n, later in enumerate(rest) if later.cell.score > start.cell.score)
+            idle = next(gains, len(rest) - 1)
             for cut in range(min(longest_cut, idle), 0, -1):
                 if self.turns >= last_turn:
                     return path
-                if route := self._try(start, rest[cut:]):
+                if route := self._try(start, rest[cut:], must_win):
                     self._restore(start)
                     path = self._extend(path[: index + 1], route)
                     break
         return path
 
-    def _try(self, start: Position, rest: Sequence[Position]) -> list[str]:
+    def _try(self, start: Position, rest: Sequence[Position], must_win: bool) -> list[str]:
         """Return the commands of ``rest`` that reach its last score from ``start``, or none."""
         info, route = self._restore(start), []
         for position in rest:
@@ -76,7 +80,7 @@ class Scout:
                 break
             route.append(command)
             _, is_over, info = self._send(command)
-            if info["score"] >= rest[-1].cell.score:
+            if info["score"] >= rest[-1].cell.score and (info["success"] or not must_win):
                 return route
             if is_over or info["score"] < position.cell.score:
                 break

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from pz_agents.algorithms import Algorithm, Credit
@@ -49,7 +50,8 @@ class Returns:
     ) -> None:
         self._settings, self._algorithm, self._state = settings, algorithm, state
         self._scout: Scout | None = None
-        state.add(_ARCHIVE, StateFactory(Archive, options), _ARCHIVE)
+        self._can_stop = bool(find_family(find(settings.env).family).stop_command)
+        state.add(_ARCHIVE, StateFactory(partial(Archive, self._can_stop), options), _ARCHIVE)
 
     def close(self) -> None:
         """Close the scout's environment; the next batch makes it anew."""
@@ -90,7 +92,7 @@ class Returns:
 
     def find_stop_scores(self) -> dict[str, float]:
         """Return the best score by its task, in a game where the searches stop there too."""
-        if not find_family(find(self._settings.env).family).stop_command:
+        if not self._can_stop:
             return {}
         with self._state.restore(_ARCHIVE) as archive:
             return {} if archive.best is None else {archive.task_id: archive.best.score}

@@ -483,5 +483,9 @@ CHANGES = (
     Change("function-memory", "0.11.0", MARK,
            "a function's memory, if it has one, was shared by the episodes that ran at once",
            stored=_may_have_mixed_episodes),
+    Change("route-to-win", "0.12.0", MARK,
+           "the route of `return_to_states` could end at the score's peak, before the win",
+           stored=lambda cell: _trained_with(cell, "return_to_states")
+           and not cell.spec.env.startswith("pz/")),
 )
 # fmt: on

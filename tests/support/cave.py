@@ -1,6 +1,7 @@
 """One fixed game whose rewards are too far apart for plain RL, and an algorithm with a state."""
 
 import json
+from collections import Counter
 
 from pz_agents.algorithms.grpo import GRPO
 from pz_agents.rollout.programs import single
@@ -67,3 +68,40 @@ def counting_program(context, tasks):
 
 
 COUNTING = GRPO._replace(program=counting_program, state=StepCounter)
+
+
+class Toll(Cave):
+    """Each move costs 1, and a wrong one leads nowhere. The second room has a coin."""
+
+    def __init__(self, coin=5.0, prize=0.0, cost=1.0):
+        super().__init__()
+        self.coin, self.prize, self.cost = coin, prize, cost
+
+    def _start(self, seed, options):
+        self._task_id, self._instruction = "toll", "Find the barn."
+        self.room, self.total = 0, 0.0
+        return self._show()
+
+    def _advance(self, command):
+        moves = command == ROUTE[self.room]
+        self.room += moves
+        reward = self.coin * (moves and self.room == 1) + self.prize * (self.room == 4) - self.cost
+        self.total += reward
+        return self._show(reward)
+
+    def _show(self, reward=0.0):
+        return Outcome(ROOMS[self.room], self.total, reward, *[self.room == 4] * 2, True, WAYS)
+
+    def _save(self):
+        return json.dumps([self.room, self.total]).encode()
+
+    def _load(self, engine, header):
+        self.room, self.total = json.loads(engine)
+
+
+def credit_pairs(trajectories, options):
+    assert set(Counter(item.group_id for item in trajectories).values()) == {2}
+    return GRPO.credit(trajectories, options)
+
+
+PAIRS = GRPO._replace(credit=credit_pairs)

@@ -49,6 +49,7 @@ class Start(NamedTuple):
     lists: Mapping[str, Any] = {}
     is_new: bool = False
     without_chance: Mapping[str, Any] = {}
+    learns_route: bool = False
 
 
 @functools.cache

@@ -153,7 +153,7 @@ def _learn_route(start: Start, model: str, given: Mapping[str, Any]) -> Start:
     options = {name: value for name, value in table["options"].items() if name in known}
     if algorithm != "grpo":  # its relatives differ from it by their scale
         options.pop("scale", None)
-    return start._replace(model=model, rl={**table, "options": options})
+    return start._replace(model=model, rl={**table, "options": options}, learns_route=True)
 
 
 def _keep_head_inputs(given: Mapping[str, Any], chosen: Mapping[str, Any]) -> Iterator[Source]:
@@ -193,6 +193,8 @@ def _limit_turns(
             for game in games
         )
         yield explain(REASONS["max_turns"], {"max_turns": turns})
+    elif start.learns_route and "max_turns" not in given:
+        yield explain("the game's own limit", {"max_turns": probe_environment(*games[0]).limit})
 
 
 def _fit_model(

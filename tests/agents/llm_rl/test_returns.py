@@ -1,9 +1,11 @@
 """`return_to_states`: the archive, routes, runs, and what `recommended` chooses."""
 
+from functools import partial
+
 import cave
 import numpy as np
 import pytest
-from cave import ROUTE, Cave
+from cave import ROUTE, Cave, Toll
 from stopping import check_resuming
 
 import pz_agents
@@ -32,14 +34,14 @@ def _warn_again():
     warn_once.cache_clear()
 
 
-def make_context(max_turns=30, **arguments):
+def make_context(max_turns=30, game=Cave, **arguments):
     model = ScriptedModel(lambda prompt, seed: cave.WAYS[seed % 4], template="recent")
     agent, limits = ZeroShot(model, **arguments), Limits(turns=max_turns)
-    return RolloutContext(agent, lambda env_id: Cave(), limits, seed=0, group_size=3)
+    return RolloutContext(agent, lambda env_id: game(), limits, seed=0, group_size=3)
 
 
-def play_step(archive, step, *, places=range(4), max_turns=30, is_practice=False):
-    context = make_context(max_turns)
+def play_step(archive, step, *, places=range(4), max_turns=30, is_practice=False, game=Cave):
+    context = make_context(max_turns, game)
     return play_returning(
         single,
         context,
@@ -51,8 +53,8 @@ def play_step(archive, step, *, places=range(4), max_turns=30, is_practice=False
     )
 
 
-def explore(steps, **arguments):
-    archive = Archive()
+def explore(steps, can_stop=False, **arguments):
+    archive = Archive(can_stop)
     for step in range(steps):
         archive.learn(play_step(archive, step, **arguments))
     return archive
@@ -83,6 +85,29 @@ def test_practice_ends_at_the_first_mistake():
     played = play_step(explore(12), 12, places=[1, 2, 3], is_practice=True)
     for route in (tuple(list_cells(episode)[-1].route) for episode in played):
         assert route[:-1] == ROUTE[: len(route) - 1]
+
+
+@pytest.mark.parametrize(("coin", "prize", "cost"), [(5, 2, 1), (5, 0, 1), (0, 0, 1), (5, 0, 0)])
+def test_best_route_goes_past_the_peak_to_the_win(coin, prize, cost, tmp_path):
+    game, archive = partial(Toll, coin, prize, cost), Archive()
+    explore(6, game=game).save(tmp_path)
+    archive.load(tmp_path)
+    assert (archive.best.score, tuple(archive.best.route)) == (coin + prize - 4 * cost, ROUTE[:4])
+    played = play_step(archive, 6, places=range(1, 9), is_practice=True, game=game)
+    assert all(episode.success for episode in played if episode.kind == "replay")
+    cut = [add_bonuses(episode).reward for episode in played if not episode.success]
+    assert max(cut) <= archive.best.score - cost
+
+
+def test_best_route_ends_at_the_peak_if_the_player_can_stop():
+    assert tuple(explore(6, can_stop=True, game=Toll).best.route) == ROUTE[:1]
+
+
+def test_poor_win_does_not_replace_a_high_score():
+    archive = explore(6, can_stop=True, game=partial(Toll, 50))
+    archive._can_stop = False
+    archive.learn(play_step(Archive(), 0, game=Toll, max_turns=60))
+    assert (archive.best.score, archive.ends_in_win) == (49, False)
 
 
 def test_episodes_keep_the_games_rewards():
@@ -173,6 +198,11 @@ def test_recommended_is_as_before_with_chance():
     before = build(ZORK, env_kwargs={"fixed_seed": False}, return_to_states=False)
     assert settings.resolved() == before.resolved()
     assert "env_kwargs.fixed_seed=true" in settings.origin_of("return_to_states").reason
+
+
+def test_recommended_gives_a_route_the_games_turn_limit():
+    assert build().max_turns == 100
+    assert build(max_turns=7).max_turns == 7
 
 
 def test_recommended_does_not_return_in_new_tasks():
