@@ -52,7 +52,6 @@ class Cell:
     """One cell: what is shown, what it sorts by, what a pointer over it explains.
 
     ``note`` is a few words below the text. ``link`` is where a click on it leads in a web page.
-    ``training`` is a further line in LaTeX, with what the score's training took.
     """
 
     text: str
@@ -63,7 +62,6 @@ class Cell:
     note: str = ""
     link: str = ""
     bar: Bar | None = None
-    training: str = ""
 
 
 @dataclass(frozen=True, slots=True)

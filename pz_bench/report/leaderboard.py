@@ -33,6 +33,7 @@ from pz_bench.report.content.board import (
     Macro,
     Origin,
     Published,
+    Remark,
     Row,
 )
 from pz_bench.report.content.curves import (
@@ -53,6 +54,7 @@ from pz_bench.report.content.names import (
     group_cells,
     label_rows,
     model_name,
+    name_arms,
     place_of,
     player_name,
     player_settings,
@@ -74,7 +76,7 @@ from pz_bench.report.content.published import (
 from pz_bench.report.content.replication import replicate
 from pz_bench.report.content.short_names import shorten_rows
 from pz_bench.report.content.simulations import find_simulation_curves
-from pz_bench.report.content.standings import add_standings
+from pz_bench.report.content.standings import add_standings, describe_own_wording
 from pz_bench.scores import Score, rounded
 from pz_bench.scores.comparisons import is_same_code
 from pz_bench.scores.instances import RowCells, find_env_row
@@ -190,7 +192,7 @@ def build(
             for score in row.scores
         )
         rows.append(replace(row, scores=row_scores, earlier_tasks=earlier, control=is_control))
-    rows = ranking.mark_too_few(shorten_rows(rows))
+    rows = ranking.mark_too_few(shorten_rows(rows, name_arms(by_label)))
     shared = ranking.shared_environments(rows, environments)
     curves = (
         learning_curve(
@@ -241,6 +243,8 @@ def build(
         published = published if any(table.subsets for table in tables) else ()
     else:  # a published leaderboard is in percent
         board = games.show_points(board, published)
+        wording = (Remark(text, ()) for text in describe_own_wording(board, lines))
+        board = replace(board, warnings=(*wording, *board.warnings))
     board = add_answer(add_layout(board, lines, tables, published), lines, question, answer)
     return add_display_names(board, display_names or {}, is_whole=not (unselected or absent))
 

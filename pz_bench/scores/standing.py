@@ -55,6 +55,8 @@ def find_changes(cell: CellResult, game: Game) -> Changes:
         trained = dict(flatten_settings(cell.spec.train, "train."))
         for key, value in flatten_settings(game.settings.get("train", {}), "train."):
             played[key], wanted[key] = trained.get(key, "null"), value
+        if cell.spec.train.get("agent", TEMPLATED) != TEMPLATED:
+            played["train.agent"] = trained["train.agent"]
     ignored = tuple(f"env_kwargs.{name}" for name in (*game.files, *_OF_ENGINE))
     changes = Changes([], list_changed_fields([cell]))
     for key in sorted(played.keys() | wanted.keys()):

@@ -445,7 +445,7 @@ class Placing:
 
     ``value`` is its overall score and ``groups`` its mean in each group, as shares of one. A
     measured row has at least ``seeds`` seeds in every game, and played with these ``changes``.
-    ``doubts`` say why its score may not measure its model.
+    ``doubts`` say why its score may not measure its model. ``label`` is that of its ``Row``.
     """
 
     system: str
@@ -458,6 +458,7 @@ class Placing:
     seeds: int = 0
     changes: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
+    label: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ from pz_bench.texttable import (
 HIGHEST = "highest published"
 
 _PUBLISHED = Cell("published", 2e6, "Published by others, under other conditions", "reference")
-TRAINING_NOTE = (
+_TRAINING_NOTE = (
     "The cost of training is that of one seed. Tokens are sampled ones; a prior samples none when "
     "it scores commands."
 )
@@ -96,7 +96,7 @@ def first_tables(board: Leaderboard) -> list[Section]:
 
 def folded_tables(board: Leaderboard) -> list[Section]:
     """Return the matrix's folded `tables`, and the details that the first tables leave out."""
-    sections = [*_part_sections(board, folded=True), _details_section(board)]
+    sections = [*_part_sections(board, folded=True), details_section(board)]
     return [section for section in sections if section.table.rows]
 
 
@@ -115,7 +115,7 @@ def _part_sections(board: Leaderboard, *, folded: bool) -> list[Section]:
     ]
 
 
-def _details_section(board: Leaderboard) -> Section:
+def details_section(board: Leaderboard) -> Section:
     """Return a line for each score that has a success rate, a search, retries or a cost."""
     with_training = {
         (row.label, name)
@@ -136,7 +136,7 @@ def _details_section(board: Leaderboard) -> Section:
     heads = ("Environment", name_heading(board.rows), "Score", "Details", "Training")
     filled = [index for index in range(len(heads)) if any(line[index].text for line in lines)]
     table = Table(tuple(map(Header, heads)), tuple(lines)).select(filled)
-    notes = [*explain_search(board, board.columns), *[TRAINING_NOTE] * bool(with_training)]
+    notes = [*explain_search(board, board.columns), *[_TRAINING_NOTE] * bool(with_training)]
     return Section("details", "Costs and details", table, " ".join(notes))
 
 
@@ -175,10 +175,10 @@ def standing_sections(board: Leaderboard) -> list[Section]:
     ]
 
 
-def first_table(board: Leaderboard, *, details: bool = False, training: bool = False) -> Table:
+def first_table(board: Leaderboard, *, details: bool = False) -> Table:
     """Return the table that opens a page; a wide one has a line for each environment."""
     columns = headline_columns(board)
-    table = headline(board, columns, details=details, training=training)
+    table = headline(board, columns, details=details)
     return turn(table) if len(columns) > MOST_COLUMNS else table
 
 
@@ -193,7 +193,6 @@ def headline(
     columns: Sequence[Environment] | None = None,
     *,
     details: bool = True,
-    training: bool = False,
 ) -> Table:
     """Return each row's rank, name, macro mean and scores.
 
@@ -204,7 +203,6 @@ def headline(
         board: what to show.
         columns: the environments to show; ``headline_columns`` by default.
         details: a score has its success rate, its search and its dollars beside it.
-        training: a score has the cost of its training beside it.
     """
     columns = headline_columns(board) if columns is None else columns
     overall_head, overall = _overall(board)
@@ -220,19 +218,13 @@ def headline(
             return any(_has_value(row, column) for column in columns)
         return any(row.score(column.name) or column.name in row.unselected for column in columns)
 
-    def make_cell(row: Row, column: Environment) -> Cell:
-        cell, score = headline_cell(board, row, column, details=details), row.score(column.name)
-        if training and score:
-            return replace(cell, training=_describe_training(score))
-        return cell
-
     ranks = {row.label: row.rank for row in board.rows if is_shown(row) and row.rank is not None}
     lines = (
         (
             _rank(row, ranks),
             replace(row_label(row), text=row.name, strong=_is_added(board, row)),
             *cells,
-            *(make_cell(row, column) for column in columns),
+            *(headline_cell(board, row, column, details=details) for column in columns),
         )
         for row, cells in zip(board.rows, overall, strict=True)
         if is_shown(row)

@@ -25,7 +25,7 @@ from pz_agents.methods import list_spellings
 from pz_agents.models.files.folders import folder_label
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench import scores
-from pz_bench.cell import CellSpec, canonical, short_model
+from pz_bench.cell import CellSpec, canonical, flatten_settings, short_model
 from pz_bench.cell.changes import is_before, task_set
 from pz_bench.cell.contents import locate, map_texts, texts_in
 from pz_bench.cell.places import map_paths
@@ -269,6 +269,41 @@ def _name_rows(
     ]
 
 
+def name_arms(rows: Mapping[str, Sequence[CellResult]]) -> dict[str, str]:
+    """Return each label with only the options in which its row differs from the other arms.
+
+    The arms of an ablation are the rows of one player and model. A label has all of a row's
+    ``options``, or of any other group of settings, as soon as one of them differs.
+    """
+    players: dict[tuple[str, str | None], dict[str, dict[str, Any]]] = {}
+    for label, (cell, *_) in rows.items():
+        player = player_name(cell), cell.spec._named_model
+        players.setdefault(player, {})[label] = player_settings(cell)
+    names = {}
+    for arms in players.values():
+        shared = set.intersection(*(set(flatten_settings(arm)) for arm in arms.values()))
+        for label, settings in arms.items():
+            names[label] = _drop_shared(label, settings, shared)
+    uses = Counter([*names.values(), *(label for label in names if names[label] != label)])
+    return {label: name if uses[name] == 1 else label for label, name in names.items()}
+
+
+def _drop_shared(
+    label: str, settings: Mapping[str, Any], shared: Container[tuple[str, str]]
+) -> str:
+    """Return ``label`` with each group of ``settings`` cut to what is not ``shared``."""
+    for group, values in settings.items():
+        if isinstance(values, Mapping):
+            differing = {
+                key.removeprefix("options."): json.loads(value)
+                for key, value in flatten_settings(values, f"{group}.")
+                if (key, value) not in shared
+            }
+            text = settings_text(differing) or f"default {group}"
+            label = label.replace(settings_text({group: values}), text)
+    return label
+
+
 def cells_by_row(
     lines: Mapping[str, Mapping[str, list[CellResult]]],
 ) -> dict[str, list[CellResult]]:
@@ -280,6 +315,7 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     """Return the labels of the rows that ``name`` means.
 
     That is a label as the table or the matrix has it, else a player, whose file may have its path.
+    An arm of an ablation also goes by its options, as in ``MINE (beta=0)``.
     An object of a script also goes by its bare name, and by ``notebook.py:NAME``.
     """
     if name in rows:
@@ -305,7 +341,19 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
         ),
     )
     found = (sorted(label for label, row in rows.items() if any(map(test, row))) for test in tests)
-    return next(filter(None, found), [])
+    return next(filter(None, found), []) or _find_arms(rows, name)
+
+
+def _find_arms(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
+    """Return the labels of the arms that ``name`` means; it may lack their file and model."""
+    player, bracket, options = name.partition(" (")
+    if not bracket:
+        return []
+    return [
+        label
+        for label, arm in sorted(name_arms(rows).items())
+        if arm == name or (bracket + options in arm and find_rows({label: rows[label]}, player))
+    ]
 
 
 def find_named_row(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:

@@ -14,7 +14,7 @@ from pz_bench.anchors import find_sources
 from pz_bench.layout import PublishedRow
 from pz_bench.protocol.schema import TEMPLATED, Game, Reference
 from pz_bench.report.content.board import Leaderboard, Line, Placing, Standings, StandingTable
-from pz_bench.report.content.names import stand_in
+from pz_bench.report.content.names import cells_by_row, name_arms, stand_in
 from pz_bench.report.prose.lists import listed
 from pz_bench.scores import MAX_FAILURES, portable, rounded, rounded_or_none, standing
 from pz_bench.scores.eligibility import count_failures, is_open, never_asks_model
@@ -27,6 +27,7 @@ from pz_envs._editions import edition_of
 class _Played:
     """A row's finished cells by game, and its changes to the player and to the measure."""
 
+    label: str
     name: str
     usd: float | None = None
     cells: dict[str, list[CellResult]] = field(default_factory=dict)
@@ -50,9 +51,10 @@ def add_standings(
     tables: dict[tuple[str, ...], list[_Played]] = {}
     notes = []
     other_measures: dict[str, list[str]] = {}
+    arms = name_arms(cells_by_row(lines))
     for label, line in sorted(lines.items()):
         cells = [replace(c, episodes=episodes[c.id]) for column in line.values() for c in column]
-        played = _read_row(label.removeprefix(f"{TEMPLATED} · "), cells, reference)
+        played = _read_row(label, arms[label].removeprefix(f"{TEMPLATED} · "), cells, reference)
         finished = [game for game in reference.games if game.name in played.cells]
         games = _find_comparable(finished, others, reference)
         if played.measure:
@@ -76,11 +78,26 @@ def add_standings(
         source=reference.source,
         measure=reference.measure,
         mean=reference.mean,
-        departures=reference.departures,
+        departures=(*describe_own_wording(board, lines), *reference.departures),
         tables=placed,
         notes=(*notes, *_check_published(published, placed)),
     )
     return replace(board, standings=standings)
+
+
+def describe_own_wording(board: Leaderboard, lines: Mapping[str, Line]) -> Iterator[str]:
+    """Yield a sentence if any row played without a file that the protocol's prompt quotes."""
+    names = [
+        board.row_names[label]
+        for label, cells in sorted(cells_by_row(lines).items())
+        for prompt in (cell.spec.protocol.get("prompt", {}) for cell in cells if cell.episodes)
+        if None in prompt.get("sources", {}).values()
+    ]
+    if names:
+        yield (
+            "The original prompt was not downloaded or not used. The matrix's own wording replaced "
+            f"it for {listed(list(dict.fromkeys(names)), 'rows')}."
+        )
 
 
 def _check_published(
@@ -109,10 +126,10 @@ def _list_anchors(pattern: str) -> Iterator[PublishedRow]:
                 yield PublishedRow(system=system, source=source["source"], scores=scores)
 
 
-def _read_row(name: str, cells: Sequence[CellResult], reference: Reference) -> _Played:
+def _read_row(label: str, name: str, cells: Sequence[CellResult], reference: Reference) -> _Played:
     games = {game.name: game for game in reference.games}
     dollars = [cell.usd for cell in cells if cell.spending]
-    played = _Played(name)
+    played = _Played(label, name)
     if dollars and None not in dollars:
         played.usd = rounded(sum(filter(None, dollars)))
     for cell in cells:
@@ -174,6 +191,7 @@ def _place_measured(row: _Played, groups: standing.Groups, reference: Reference)
     cells = (cell for games in groups.values() for game in games for cell in row.cells[game.name])
     return Placing(
         system=row.name,
+        label=row.label,
         source=None,
         value=rounded(value),
         groups=tuple(rounded(mean.value) for mean in means),

@@ -14,7 +14,7 @@ import re
 import warnings
 import zlib
 from collections import Counter
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -137,13 +137,28 @@ def _algorithm(row: Row) -> str:
 
 
 def colours(board: Leaderboard) -> dict[str, str]:
-    """Return label -> colour: one an algorithm. Others take colours that the table has left."""
+    """Return label -> colour: one an algorithm. Others take colours that the table has left.
+
+    So do the further arms of an ablation, while such colours last.
+    """
     algorithms = {_algorithm(row) for row in board.rows}
     unused = [colour for known, colour in _COLOURS.items() if known not in algorithms]
     others = sorted(algorithms - _COLOURS.keys() - _REFERENCES.keys())
     spare = itertools.cycle(unused or _COLOURS.values())
     palette = _COLOURS | _REFERENCES | dict(zip(others, spare, strict=False))
-    return {row.label: palette[_algorithm(row)] for row in board.rows}
+    ink = {row.label: palette[_algorithm(row)] for row in board.rows}
+    return ink | dict(zip(list_further_arms(board.rows), unused[len(others) :], strict=False))
+
+
+def list_further_arms(rows: Iterable[Row]) -> list[str]:
+    """Return the labels of the rows that follow another with the same algorithm and model."""
+    labels, players = [], set()
+    for row in sorted(rows, key=lambda row: row.label):
+        player = row.algorithm, row.model, row.earlier_tasks
+        if player in players and not row.anchor:
+            labels.append(row.label)
+        players.add(player)
+    return labels
 
 
 def line_styles(

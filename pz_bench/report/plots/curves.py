@@ -24,6 +24,9 @@ from pz_bench.report.content.curves import MEASURES
 from pz_bench.report.plots import canvas
 from pz_bench.texttable import number_range
 
+_LEAST_SPAN = 0.2
+"""The shortest axis, as a share of the full score. On a shorter one noise looks like a gain."""
+
 _FEWEST_TO_SMOOTH = 8
 _MOST_IN_A_PANEL = 6
 _MOST_SMALL_PANELS = 28
@@ -324,6 +327,12 @@ def _finish(axes: Any, board: Leaderboard, curves: Sequence[Curve], protocol: st
     low, high = min(axes.dataLim.y0, 0.0), axes.dataLim.y1
     whole = _scale(curves)  # rewards up to 1 are shares too
     top = 1.02 * whole if high <= 1.001 * whole else high + 0.08 * (high - low)
+    drawn = {curve.row for curve in curves}
+    if canvas.list_further_arms(row for row in board.rows if row.label in drawn):
+        # The arms of an ablation lie close together, so the axis fits them.
+        least = _LEAST_SPAN * whole
+        low = min(axes.dataLim.y0, max(high - least, 0.0))
+        top = low + 1.04 * max(high - low, least)
     axes.set_ylim(low - 0.02 * (top - low), top)
     axes.set_xlim(left=0)
     canvas.set_curve_ticks(axes)

@@ -111,8 +111,13 @@ def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: boo
     if any(row.ahead_in for row in _shown_rows(board)):
         sentences.append("Bold: clearly ahead.")
     if for_paper:
-        return re.sub(r"[:;] add \d seeds?[^.]*", "", " ".join(sentences))
+        return drop_advice(" ".join(sentences))
     return " ".join(sentence for sentence in sentences if sentence not in opening(board))
+
+
+def drop_advice(text: str) -> str:
+    """Return ``text`` for a paper, without the advice on seeds."""
+    return re.sub(r"[:;] add \d seeds?[^.]*", "", text)
 
 
 def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:

@@ -84,7 +84,8 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
         f"{listed(columns, 'environments', _MOST_COLUMNS)}."
     )
     if board.standings:
-        yield f"The protocol is that of {board.standings.source}."
+        departures = ", with the departures listed" * bool(board.standings.departures)
+        yield f"The protocol is that of {board.standings.source}{departures}."
     yield f"Seeds for each score: {number_range([len(score.seeds) for score in results])}."
     if all(score.status == "ranked" for score in results):
         yield "All rows of an environment play the same task instances."

@@ -9,6 +9,7 @@ from pz_agents.rollout.doubts import describe_doubts
 from pz_bench.protocol.schema import OVERALL
 from pz_bench.report.content.board import Leaderboard, Macro, Placing, Standings, StandingTable
 from pz_bench.report.content.cells import mean_cell
+from pz_bench.report.prose.lists import listed
 from pz_bench.texttable import ABSENT, Cell, Header, Table, count, mean_text, number, percent, share
 
 DOLLARS = "Dollars"
@@ -60,10 +61,19 @@ def describe_places(standings: Standings) -> Iterator[str]:
             f"{row.system} scores {mean_text(row.value, row.low, row.high)}{games}{cost}: {place}"
             f"{describe_doubts(row.doubts)}."
         )
+    yield from list_differences(standings)
+
+
+def list_differences(standings: Standings) -> Iterator[str]:
+    """Yield how measured rows differ from the protocol, and what is not compared."""
+    measured = ((t, row) for t in standings.tables for row in t.placings if row.source is None)
+    alike: dict[str, list[str]] = {}
     for standing, row in measured:
         seeds = [f"{row.seeds} of {standing.seeds} seeds"] if row.seeds < standing.seeds else []
         if changes := [*row.changes, *seeds]:
-            yield f"Unlike the protocol, {row.system} played with {', '.join(changes)}."
+            alike.setdefault(", ".join(changes), []).append(row.system)
+    for text, names in alike.items():
+        yield f"Unlike the protocol, {listed(names, 'rows', len(names))} played with {text}."
     yield from standings.notes
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, fields, replace
 from typing import Any
 
-from pz_bench.protocol.schema import OVERALL, TEMPLATED
+from pz_bench.protocol.schema import OVERALL
 from pz_bench.report.content.board import MEAN, Leaderboard, Row
 from pz_bench.scores import Score
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
@@ -85,14 +85,14 @@ def _write_score(score: Score, column: str, stand_in: str | None) -> dict[str, A
 
 def _overall_lines(board: Leaderboard) -> Iterator[dict[str, Any]]:
     """Yield each measured row's score by the protocol; its rank is among the published rows."""
-    rows = {row.label.removeprefix(f"{TEMPLATED} · "): row for row in board.rows}
+    rows = {row.label: row for row in board.rows}
     for table in board.standings.tables if board.standings else ():
         played, games = table.played, table.played + len(table.missing)
         for placing in table.placings:
             if placing.source is None:
                 part = [f"on {played} of {games} games"] * (played < games)
                 yield {
-                    **_head_of(rows[placing.system]),
+                    **_head_of(rows[placing.label]),
                     **{name: getattr(placing, name) for name in ("value", "low", "high", "usd")},
                     **dict.fromkeys(("environment", "column"), OVERALL),
                     "rank": 1 + sum(other.value > placing.value for other in table.placings),

@@ -1,9 +1,8 @@
-"""A leaderboard for a paper: booktabs tables, the protocol and the learning curves.
+"""A leaderboard for a paper: the protocol, its departures and caveats, tables and curves.
 
 The file compiles by itself with pdflatex. A paper that loads booktabs and graphicx can input it or
 paste its parts. It is plain ASCII. Users' text is escaped; a character that LaTeX's usual fonts
-lack is written as its code point, ``[U+6A21]``, and ``missing_letters`` finds these. Warnings and
-their advice are no part of it.
+lack is written as its code point, ``[U+6A21]``, and ``missing_letters`` finds these.
 """
 
 from __future__ import annotations
@@ -12,9 +11,10 @@ import re
 import unicodedata
 from collections.abc import Collection, Iterator, Sequence
 
-from pz_bench.report.content.board import MOST_COLUMNS, Leaderboard
+from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard
+from pz_bench.report.content.cells import metric_name
 from pz_bench.report.content.headline import (
-    TRAINING_NOTE,
+    details_section,
     first_table,
     headline,
     list_column_notes,
@@ -22,9 +22,11 @@ from pz_bench.report.content.headline import (
 )
 from pz_bench.report.content.tables import paper_sections
 from pz_bench.report.prose import footnotes, protocol
+from pz_bench.report.prose.caveats import list_caveats
 from pz_bench.report.prose.findings import opening, unequal_starts
-from pz_bench.report.prose.standings import list_departures
-from pz_bench.texttable import Cell, Table, split_interval
+from pz_bench.report.prose.lists import listed
+from pz_bench.report.prose.standings import list_departures, list_differences
+from pz_bench.texttable import Cell, Table, number_range, split_interval
 from pz_envs._terminal import printable
 
 _PREAMBLE = r"""% Written by pz-bench. It compiles with pdflatex.
@@ -114,32 +116,13 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
         board: what to show.
         pictures: file names of the plots beside it.
     """
+    tables = list(_list_tables(board))
     parts = [_PREAMBLE, rf"\paragraph{{Protocol.}} {escape(protocol.paragraph(board))}"]
-    for section in standing_sections(board):
-        notes = [
-            footnotes.legend(board, ()),
-            section.note,
-            *opening(board),
-            *list_departures(board),
-        ]
-        parts += _floats(section.table, board.title, notes, f"{board.suite}-{section.anchor}")
-    for number, part in enumerate(board.parts, start=1):
-        alone = board.select(part)
-        notes = [*list_column_notes(board, part), part.note, *[TRAINING_NOTE] * part.training]
-        notes.append(footnotes.legend(alone, alone.columns, for_paper=True))
-        table = first_table(alone, details=True, training=part.training)
-        parts += _floats(table, part.title, notes, f"{board.suite}-table-{number}")
-    for start in range(0, len(board.columns), MOST_COLUMNS):
-        columns = board.columns[start : start + MOST_COLUMNS]
-        notes = [footnotes.legend(board, columns, for_paper=True)]
-        notes += footnotes.notes(board, columns, is_complete=True)
-        notes += [] if start else unequal_starts(board)
-        name = f"{board.suite}-{start // MOST_COLUMNS + 1}" if start else board.suite
-        parts += _floats(headline(board, columns), board.title, notes, name)
-    for section in paper_sections(board):
-        parts += _floats(
-            section.table, section.title, [section.note], f"{board.suite}-{section.anchor}"
-        )
+    said = " ".join([*parts, *tables])
+    caveats = (text for text in dict.fromkeys(list_caveats(board)) if escape(text) not in said)
+    parts[1] += _itemize("Departures from the original.", list_departures(board))
+    parts[1] += _itemize("Findings and caveats.", list(caveats))
+    parts += tables
     captions = {
         "evaluations": f"Held-out curves. {footnotes.evaluations_caption(board)}",
         "training": f"Learning curves. {footnotes.curves_caption(board)}",
@@ -152,6 +135,60 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
     for end in reversed(range(1 + _MOST_FLOATS, len(parts), _MOST_FLOATS)):
         parts.insert(end, r"\clearpage")
     return "\n\n".join([*parts, r"\pzend"]) + "\n"
+
+
+def _list_tables(board: Leaderboard) -> Iterator[str]:
+    """Yield the floats. A table that is copied alone still says how far its rows compare."""
+    differences = list(list_differences(board.standings)) if board.standings else []
+    departures = ["The protocol has departures from the original; see their list."]
+    departures *= bool(list_departures(board))
+    for section in standing_sections(board):
+        notes = [footnotes.legend(board, ()), section.note, *opening(board), *departures]
+        caption = _join(board.title, "Overall scores, beside the published ones")
+        yield from _floats(section.table, caption, notes, f"{board.suite}-{section.anchor}")
+    for number, part in enumerate(board.parts, start=1):
+        alone = board.select(part)
+        notes = [*list_column_notes(board, part), part.note]
+        notes += [footnotes.legend(alone, alone.columns, for_paper=True), *differences, *departures]
+        caption = _write_caption(board, part.title, [board.column(name) for name in part.columns])
+        table = first_table(alone, details=True)
+        yield from _floats(table, caption, notes, f"{board.suite}-table-{number}")
+    for start in range(0, len(board.columns), MOST_COLUMNS):
+        columns = board.columns[start : start + MOST_COLUMNS]
+        notes = [footnotes.legend(board, columns, for_paper=True)]
+        notes += footnotes.notes(board, columns, is_complete=True)
+        notes += [] if start else unequal_starts(board)
+        notes += [*differences, *departures]
+        name = f"{board.suite}-{start // MOST_COLUMNS + 1}" if start else board.suite
+        caption = _write_caption(board, board.title, columns)
+        yield from _floats(headline(board, columns), caption, notes, name)
+    costs = [details_section(board)] if any(part.training for part in board.parts) else []
+    for section in (*costs, *paper_sections(board)):
+        name = f"{board.suite}-{section.anchor}"
+        yield from _floats(section.table, section.title, [section.note], name)
+
+
+def _write_caption(board: Leaderboard, title: str, columns: Sequence[Environment]) -> str:
+    """Return what a table of scores measures, behind its title unless that is the suite's name."""
+    metrics = " and ".join(dict.fromkeys(metric_name(column).lower() for column in columns))
+    text = f"{metrics.capitalize()} on {listed([c.heading for c in columns], 'environments')}"
+    seeds = [len(s.seeds) for column in columns for _, s in board.results(column) if s.episodes]
+    if max(seeds, default=0) > 1:
+        text += f", as a mean over {number_range(seeds)} seeds"
+    return _join("" if title == board.suite else title, text)
+
+
+def _join(*sentences: str) -> str:
+    return " ".join(text if text.endswith((".", "?")) else f"{text}." for text in sentences if text)
+
+
+def _itemize(heading: str, items: Sequence[str]) -> str:
+    """Return a paragraph with a list; nothing without items."""
+    if not items:
+        return ""
+    lines = [rf"\paragraph{{{heading}}}", r"\begin{itemize}\setlength{\itemsep}{0pt}"]
+    lines += [rf"\item {escape(item)}" for item in items]
+    return "\n".join(["\n", *lines, r"\end{itemize}"])
 
 
 def missing_letters(document: str) -> str:
@@ -215,7 +252,6 @@ def _tabular(table: Table) -> Iterator[str]:
             yield r"\midrule"
         yield " & ".join(map(_cell, row)) + r" \\"
         yield from _notes([cell.note for cell in row])
-        yield from _notes([cell.training for cell in row])
     yield r"\bottomrule"
     yield r"\end{tabular}}"
 
