@@ -42,7 +42,7 @@ No log-prob is above 0. The learner uses its own log-prob for such a token.
 """
 
 
-@added_from("masks", "quoted")
+@added_from("masks", "quoted", "observation_span")
 @dataclass(frozen=True, slots=True, eq=False)
 class Sample:
     """One completion as it was sampled.
@@ -58,6 +58,8 @@ class Sample:
     masks: for each token, the compressed set of ids that a grammar allowed; the softmax of
         ``log_probs`` is over these alone. Empty without constrained decoding.
     quoted: the reply was given, not sampled (``ZeroShot.quote``); ``log_probs`` are 0.
+    observation_span: where the newest observation begins and ends in ``prompt_ids``, if the prompt
+        of a later turn was written anew and shows earlier turns too.
     """
 
     prompt_ids: Ids
@@ -70,15 +72,18 @@ class Sample:
     choices: tuple[tuple[int, ...], ...] = ()
     masks: tuple[bytes, ...] = ()
     quoted: bool = False
+    observation_span: tuple[int, int] | None = None
 
 
+@added_from("resumed_steps")
 @dataclass(frozen=True, slots=True, eq=False)
 class Episode:
     """One live episode as its agent may know it.
 
     ``key`` is unique within a run; ``group_id`` is shared by the rollouts of one task.
     ``env`` is the live environment, for agents that search or know the expert; it must be left
-    in the state it was found in.
+    in the state it was found in. ``resumed_steps`` came before the agent's first turn, in an
+    episode that branches from another.
     """
 
     key: str
@@ -87,6 +92,7 @@ class Episode:
     group_id: str = ""
     attempt: int = 0
     env: TextEnv | None = None
+    resumed_steps: tuple[Step, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, eq=False)

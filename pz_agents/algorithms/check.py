@@ -35,7 +35,7 @@ from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout.episode import Limits
 from pz_agents.rollout.programs import RolloutContext, Task
 from pz_agents.sdk.learning import call_method, save_learner
-from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost
+from pz_agents.sdk.round_trip import describe_dropped, describe_lost, hash_attributes, list_lost
 from pz_agents.types import Trajectory
 from pz_envs.catalog import find, make_env
 from pz_envs.errors import ConfigError
@@ -130,7 +130,11 @@ def _check_state(algorithm: Algorithm, options: Settings, play: Play) -> Iterato
 
         state = reload(factory.blank)
         for step in range(1, _STATE_STEPS + 1):
-            played = play(reload(state), step)
+            copy = reload(state)
+            before = hash_attributes(copy)
+            played = play(copy, step)
+            if warning := describe_dropped(before, copy):
+                _warn(warning)
             episodes = [_set_reward(item, item.attempt < step) for item in played]
             before = hash_attributes(state)
             _assign_credit(algorithm, episodes, options, state, step)

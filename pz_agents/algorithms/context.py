@@ -28,12 +28,18 @@ class CreditContext:
     Attributes:
         step: the number of the training step, from 1.
         state: the algorithm's state before it learns from this step; None if it has none.
+        seed: the run's. ``generator(context.seed, context.step)`` draws the same after a resume.
     """
 
     def __init__(
-        self, step: int, state: Any, get_model: Callable[[], LanguageModel], score_rows: ScoreRows
+        self,
+        step: int,
+        state: Any,
+        get_model: Callable[[], LanguageModel],
+        score_rows: ScoreRows,
+        seed: int = 0,
     ) -> None:
-        self.step, self.state = step, state
+        self.step, self.state, self.seed = step, state, seed
         self._get_model, self._score_rows = get_model, score_rows
 
     @functools.cached_property

@@ -46,6 +46,7 @@ class TrainRow:
     extra: the credit rule's own values by name, which the loss gets as ``Tokens.extra``.
     imitated: True on tokens off the mask that are trained too; see ``Tokens``. None: there is none.
     quoted: True on the tokens of quoted replies, which have no log-probs. None: there is none.
+    stale: True on tokens that earlier weights sampled; the trainer sets it. None: there is none.
     """
 
     ids: Ids
@@ -63,6 +64,7 @@ class TrainRow:
     extra: Mapping[str, NDArray[np.float32]] = field(default_factory=dict, kw_only=True)
     imitated: NDArray[np.bool_] | None = field(default=None, kw_only=True)
     quoted: NDArray[np.bool_] | None = field(default=None, kw_only=True)
+    stale: NDArray[np.bool_] | None = field(default=None, kw_only=True)
 
     @property
     def prompt_length(self) -> int:
@@ -138,7 +140,8 @@ def rows_of(
         imitate: what is trained without having been sampled, under ``Tokens.imitated``.
             ``"quotes"`` are the replies of ``agent.quote``, which then get no advantage.
             ``"observations"`` are the tokens that each prompt but the first adds to the turn before
-            it. These include the chat template's marks and any list of commands.
+            it. These include the chat template's marks and any list of commands. Of a prompt that
+            is written anew, they are its ``Sample.observation_span``.
 
     Raises:
         AlgorithmError: ``imitate`` is unknown, or arrays do not fit the turns.
@@ -266,7 +269,12 @@ def _mark_observations(
     shared = (shared_length(ids, first.prompt_ids) for ids in earlier)
     known = max(shared, default=len(first.prompt_ids))
     for turn, sample in chain:
-        marked[max(known, 1) : len(sample.prompt_ids)] = turn > first_turn
+        if sample is first and sample.observation_span is not None:
+            start, end = sample.observation_span
+            # After `split_turns` every turn has the index 0.
+            marked[max(start, 1) : end] = turn > first_turn or first_turn == 0
+        else:
+            marked[max(known, 1) : len(sample.prompt_ids)] = turn > first_turn
         known = len(sample.prompt_ids) + len(sample.token_ids)
     return marked
 

@@ -18,7 +18,7 @@ from pz_agents.models._token_masks import read_masks, write_masks
 FIELDS = {"ids": np.int32, "mask": np.bool_, "log_probs": np.float32, "advantages": np.float32}
 """The arrays [L] of every row."""
 
-MARKS = ("imitated", "quoted")
+MARKS = ("imitated", "quoted", "stale")
 """The arrays [L] that a row may lack."""
 
 _EXTRA = "extra."

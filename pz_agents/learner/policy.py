@@ -51,6 +51,7 @@ from pz_agents.learner.unsampled import (
     MixedTotals,
     complete_rows,
     mark_imitated,
+    mark_stale,
     mark_unsampled,
     split_totals,
 )
@@ -606,10 +607,12 @@ class PolicyUpdater(RowUpdater):
         width, totals = batch.mask.shape[1], step.totals
         imitated, unsampled = batch.stack(mark_imitated), batch.stack(mark_unsampled)
         mask, sampled = batch.mask & ~imitated, batch.mask & ~unsampled
+        stale = batch.stack(mark_stale)
         sampled_totals, imitated_totals = totals, Totals(0.0, 0.0, totals.length)
+        fresh_totals = totals
         if isinstance(totals, MixedTotals):
             sampled_totals, imitated_totals = Totals(totals.sampled, 0.0), totals.imitated
-            totals = totals.policy
+            fresh_totals, totals = Totals(totals.fresh, 0.0), totals.policy
         if step.shares is not None:
             totals = EpisodeTotals(*totals)
             totals.shares = torch.from_numpy(step.shares[indices]).float().to(self.device)
@@ -625,7 +628,7 @@ class PolicyUpdater(RowUpdater):
         if step.updates == 0:
             if step.old is not None and len(step.minibatches) == 1:
                 step.old[batch.indices, :width] = now.detach()
-            gap = mismatch(now.detach(), batch.log_probs, sampled, sampled_totals)
+            gap = mismatch(now.detach(), batch.log_probs, sampled & ~stale, fresh_totals)
             metrics["mismatch_kl"] = gap.kl
             metrics["mismatch_ratio"] = gap.ratio
             metrics["mismatch_square"] = gap.square
@@ -634,7 +637,7 @@ class PolicyUpdater(RowUpdater):
             self._sums["engine_gap"] = torch.maximum(largest, gap.largest)
         old, advantages = batch.log_probs, batch.advantages
         if step.old is not None:
-            old = torch.where(unsampled, old, step.old[batch.indices, :width])
+            old = torch.where(unsampled | stale, old, step.old[batch.indices, :width])
         if self.settings.correction != "none":
             weights = rollout_weights(old, batch.log_probs, sampled, self.settings.correction)
             # No weight is negative, and for one sign of the advantage every loss is linear in it.

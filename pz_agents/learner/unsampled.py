@@ -3,6 +3,9 @@
 The network scores them in the same pass as the sampled tokens, so the learner's rows have them on
 the mask. A loss gets the imitated tokens apart, with totals of their own. No sampler has seen any
 of them, so they have no ratio, and they count in none of the sampler's metrics.
+
+Stale tokens are those that earlier weights sampled, as in a replay. Their ratio is to the log-probs
+that they were sampled with, and they say nothing about the sampler's precision.
 """
 
 from __future__ import annotations
@@ -18,15 +21,16 @@ from pz_agents.algorithms.rows import TrainRow
 
 
 class MixedTotals(Totals):
-    """The totals of a mini-batch in which some trained tokens were not sampled.
+    """The totals of a mini-batch in which some trained tokens were not sampled, or are stale.
 
     policy: of the tokens that have an advantage. imitated: of the imitated ones.
-    sampled: the number of tokens that the policy sampled.
+    sampled: the number of tokens that the policy sampled. fresh: of those that are not stale.
     """
 
     policy: Totals
     imitated: Totals
     sampled: float
+    fresh: float
 
 
 def complete_rows(rows: Sequence[TrainRow]) -> list[TrainRow]:
@@ -54,12 +58,25 @@ def mark_unsampled(row: TrainRow) -> NDArray[np.bool_]:
     return mark_imitated(row) if row.quoted is None else mark_imitated(row) | row.quoted
 
 
+def note_stale(row: TrainRow, version: int) -> TrainRow:
+    """Return ``row`` with ``stale`` set where other weights than those of ``version`` sampled."""
+    if row.versions.shape != row.mask.shape:  # a row that a credit rule has built by itself
+        return row
+    stale = row.mask & ~mark_unsampled(row) & (row.versions >= 0) & (row.versions != version)
+    return replace(row, stale=stale) if stale.any() else row
+
+
+def mark_stale(row: TrainRow) -> NDArray[np.bool_]:
+    """Return [L] True on a row's stale tokens."""
+    return np.zeros_like(row.mask) if row.stale is None else row.stale
+
+
 def split_totals(totals: Totals, rows: Sequence[TrainRow], *, by_episode: bool) -> Totals:
-    """Return a mini-batch's totals, as ``MixedTotals`` if some tokens were not sampled.
+    """Return a mini-batch's totals, as ``MixedTotals`` if some tokens are unsampled or stale.
 
     With ``by_episode``, ``totals.sequences`` counts episodes, and so leaves imitation out already.
     """
-    if all(row.imitated is None and row.quoted is None for row in rows):
+    if all(row.imitated is None and row.quoted is None and row.stale is None for row in rows):
         return totals
 
     def count(masks: Sequence[NDArray[np.bool_]]) -> Totals:
@@ -72,4 +89,5 @@ def split_totals(totals: Totals, rows: Sequence[TrainRow], *, by_episode: bool) 
         mixed.policy = mixed.policy._replace(sequences=totals.sequences)
     mixed.imitated = count([mark_imitated(row) for row in rows])
     mixed.sampled = count([row.mask & ~mark_unsampled(row) for row in rows]).tokens
+    mixed.fresh = mixed.sampled - count([mark_stale(row) for row in rows]).tokens
     return mixed

@@ -124,6 +124,11 @@ def _check_agent(settings: TrainSettings, plays: bool) -> None:
     """Raise what keeps the run's algorithm from training its agent."""
     for name in settings.agent_kwargs.keys() & {"temperature", "max_new_tokens", "model"}:
         raise ConfigError(f"`agent_kwargs.{name}` is a setting of the run: --set {name}=VALUE")
+    if settings.agent_kwargs.get("prompt") is not None and needs_prompted_agent(settings):
+        raise ConfigError(
+            f"{settings.algorithm} writes prompts or replies itself, so it cannot train the agent "
+            f"{settings.agent} with a protocol's `prompt`. Take grpo, gigpo, rloo, dapo or gspo"
+        )
     if settings.agent == "zeroshot":
         return
     from pz_agents.prompting.agents import ZeroShot

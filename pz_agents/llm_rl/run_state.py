@@ -30,7 +30,7 @@ from pz_agents.sdk.learning import (
     save_learner,
 )
 from pz_agents.sdk.loading import construct_agent, find_memory
-from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost
+from pz_agents.sdk.round_trip import describe_dropped, describe_lost, hash_attributes, list_lost
 from pz_agents.types import Step, Trajectory
 from pz_envs._records.splits import warn_once
 
@@ -39,9 +39,6 @@ Files = Mapping[str, bytes]
 
 STATE, AGENT = "state", "agent"
 """The names of the two parts, with which their metrics begin."""
-
-_CHECKED_STEPS = 2
-"""In so many steps a process checks that ``save`` and ``load`` lose nothing."""
 
 _COMMANDS = "admissible_commands"
 
@@ -75,7 +72,6 @@ class RunState:
         self.files: Files = {}
         self._model, self._seed = model, seed
         self._parts: dict[str, _Part] = {}
-        self._steps_learned = 0
         self._temporary: tempfile.TemporaryDirectory[str] | None = None
         if algorithm.state is not None:
             self.add(STATE, StateFactory(algorithm.state, options, seed), STATE)
@@ -132,6 +128,15 @@ class RunState:
         with factory.restore(self._folder / path, training=True) as restored:
             yield restored
 
+    @contextlib.contextmanager
+    def lend_to_program(self) -> Iterator[Any]:
+        """Yield what ``restore`` does, and warn afterwards if it has been changed."""
+        with self.restore() as state:
+            before = hash_attributes(state)
+            yield state
+            if warning := describe_dropped(before, state):
+                warn_once(warning)
+
     def note_commands(self, episode: Trajectory) -> Trajectory:
         """Copy an episode's admissible commands into its notes, if a memory is to learn from it.
 
@@ -153,8 +158,6 @@ class RunState:
         whole = [episode for episode in episodes if episode.status != "failed"]
         if self.has_memory:
             whole = [replace(item, steps=tuple(map(_read_commands, item.steps))) for item in whole]
-        is_checked = self._steps_learned < _CHECKED_STEPS
-        self._steps_learned += 1
         files: dict[str, bytes] = {}
         metrics: dict[str, float] = {}
         for name, part in self._parts.items():
@@ -162,11 +165,10 @@ class RunState:
                 seed_global_generators(self._seed, "learn", step),
                 contextlib.nullcontext(state) if name == STATE else self.restore(name) as learner,
             ):
-                before = hash_attributes(learner) if is_checked else {}
+                before = hash_attributes(learner)
                 stats = call_method(learner, "learn", list(whole), part.factory.name)
                 saved = _save(learner, part)
-                if is_checked:
-                    _check_round_trip(part, saved, before, hash_attributes(learner))
+                _check_round_trip(part, saved, before, hash_attributes(learner))
             files |= saved
             metrics |= read_stats(stats, name)
         return Learned(files, metrics)

@@ -31,11 +31,13 @@ from pz_agents.models.protocol import (
     begin_reply,
     close_reply,
     counted,
+    is_trainable,
     training_sample,
 )
 from pz_agents.prompting._command_choices import CommandChoices
 from pz_agents.prompting._command_forms import replace_examples
 from pz_agents.prompting._reply_grammar import MIN_REPLY_TOKENS, reply_grammar
+from pz_agents.prompting._resumed_turns import list_resumed_turns
 from pz_agents.prompting.conversation import (
     Conversation,
     Template,
@@ -48,6 +50,7 @@ from pz_agents.prompting.conversation import (
     user_text,
     write_reply,
 )
+from pz_agents.prompting.templated import TemplatedAgent
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Ids, Sample, Trajectory, Turn
 from pz_envs._thoughts import drop_thoughts
@@ -98,6 +101,9 @@ class ZeroShot(CallableAgent):
             this restricted policy. Where the environment lists no commands the reply is free.
             ``"think"`` has a free thought before the command, within ``max_new_tokens``.
         stop_scores: by a task's id, the score at which the agent ends an episode.
+        prompt: a protocol's templates, in place of ``template``. The agent then plays as
+            ``templated`` does. A matrix with ``protocol.training`` gives it.
+        bare_commands: with ``prompt``, the game takes each command as it is.
 
     Raises:
         ConfigError: an argument is out of range, or there is no such template.
@@ -107,6 +113,7 @@ class ZeroShot(CallableAgent):
     needs_admissible_commands = True
     _on_action: Callable[[Action], None] | None = None
     _thinks = False
+    _templated: TemplatedAgent | None = None
     _stop_scores: Mapping[str, float] | None = None
 
     def __init__(
@@ -120,7 +127,12 @@ class ZeroShot(CallableAgent):
         top_k: int = 0,
         choose: bool | Literal["whole", "think"] = False,
         stop_scores: Mapping[str, float] | None = None,
+        *,
+        prompt: Mapping[str, Any] | None = None,
+        bare_commands: bool = False,
     ) -> None:
+        if prompt is not None and (choose or history is not None or top_p < 1 or top_k):
+            raise ConfigError("with a protocol's `prompt`, leave out choose, history, top_p, top_k")
         try:
             choose = read_choose(choose or False)
         except ValueError as error:
@@ -160,6 +172,11 @@ class ZeroShot(CallableAgent):
         # Listing commands can cost more than the step itself. A subclass may read them on its own.
         if type(self) is ZeroShot and not (choose or template.lists_commands):
             self.needs_admissible_commands = False
+        if prompt is not None:
+            self._templated = TemplatedAgent(
+                model, prompt, temperature, max_new_tokens, bare_commands
+            )
+            self.needs_admissible_commands |= self._templated.needs_admissible_commands
         self._conversations: dict[str, Conversation] = {}
         self._warned = False
 
@@ -173,6 +190,8 @@ class ZeroShot(CallableAgent):
         return [stop or next(actions) for stop in stops]
 
     def _sample_actions(self, turns: Sequence[Turn]) -> list[Action]:
+        if self._templated is not None:
+            return self._templated.act(turns)
         prompts = [self._prompt(self._begin(turn), turn) for turn in turns]
         requests = [
             self._request(self._read_prompt(turn, prompt), turn.seed, self._choices(turn))
@@ -197,11 +216,15 @@ class ZeroShot(CallableAgent):
         thought; one that the prompt has opened is closed at once. With ``choose``, an admissible
         command is learned among the admissible ones, as the model's own reply would be.
         """
+        if self._templated is not None:
+            return self._templated.quote(turn, text)
         prompt = self._prompt(self._begin(turn), turn)
         completion = self._write_command(turn, text)
         action = self._take(turn, prompt, completion)
         sample = self._teach(turn, prompt, completion)
-        return replace(action, sample=sample and replace(sample, quoted=True))
+        span = action.sample.observation_span if action.sample else None
+        quoted = sample and replace(sample, quoted=True, observation_span=span)
+        return replace(action, sample=quoted)
 
     def _label(self, turn: Turn, action: Action, text: str) -> Action:
         """Return the model's own ``action`` with a sample that teaches the command ``text``."""
@@ -233,13 +256,18 @@ class ZeroShot(CallableAgent):
     def end(self, trajectory: Trajectory) -> None:
         """Forget the episode."""
         self._conversations.pop(trajectory.key, None)
+        if self._templated is not None:
+            self._templated.end(trajectory)
 
     def _begin(self, turn: Turn) -> Conversation:
         """Return the episode's conversation; a first turn begins a new one."""
         key = turn.episode.key
         if turn.index == 0 or key not in self._conversations:
             template = self._template_for(turn)
-            self._conversations[key] = Conversation(self.model, template, self._max_new_tokens)
+            conversation = Conversation(self.model, template, self._max_new_tokens)
+            for past, step in list_resumed_turns(turn):
+                conversation._add_resumed(past, step)
+            self._conversations[key] = conversation
         return self._conversations[key]
 
     def _template_for(self, turn: Turn) -> Template:
@@ -282,6 +310,7 @@ class ZeroShot(CallableAgent):
         if np.isnan(completion.log_probs).any():
             raise ModelError(f"{self.model.name} gives NaN as log-probs: its weights are broken")
         conversation = self._conversations[turn.episode.key]
+        span = conversation._locate_message() if is_trainable(completion) else None
         conversation.add_reply(completion)
         commands = turn.info.get("admissible_commands")
         text = completion.text
@@ -291,6 +320,8 @@ class ZeroShot(CallableAgent):
         if choices and self.template.bare and "\n" in text:  # else only its last line is read
             text = "<{0}>{1}</{0}>".format(reply_tag(turn), text)
         sample = self._record(prompt, completion, choices)
+        if sample is not None and span is not None:
+            sample = replace(sample, observation_span=span)
         notes: dict[str, Any] = {"thought": completion.thought} if completion.thought else {}
         if completion.cached_tokens is not None:
             notes["cached_tokens"] = completion.cached_tokens

@@ -33,7 +33,7 @@ from pz_agents.prompting._command_forms import (
     summarize_commands,
 )
 from pz_agents.prompting._example_replies import write_example
-from pz_agents.types import Ids, Turn
+from pz_agents.types import Ids, Step, Turn, shared_length
 from pz_envs._legacy.added_fields import added_from
 from pz_envs._thoughts import drop_thoughts
 from pz_envs.catalog import families
@@ -336,6 +336,7 @@ class Conversation:
         self._unanswered: Turn | None = None
         self._guidance = ""
         self._before_guidance = 0  # how many of the past turns
+        self._is_rewritten = False  # the last prompt was not made by appending to the one before
         self.left_out = 0
 
     @property
@@ -370,9 +371,9 @@ class Conversation:
             else:
                 grown = np.concatenate([self._ids, self._after(self._user, len(self._past))])
             if len(grown) <= self._room:
-                self._ids, self._unanswered = grown, turn
+                self._ids, self._unanswered, self._is_rewritten = grown, turn, template.trims_past
                 return grown
-        self._ids, self._unanswered = self._afresh(turn, template), turn
+        self._ids, self._unanswered, self._is_rewritten = self._afresh(turn, template), turn, True
         return self._ids
 
     def add_reply(self, completion: Completion) -> None:
@@ -387,6 +388,25 @@ class Conversation:
         message = self._user_without_list or self._user
         self._past.append(_PastTurn(message, reply, completion.text))
         self._unanswered = None
+
+    def _add_resumed(self, turn: Turn, step: Step) -> None:
+        """Append a turn that another episode has played, with the prompt and the reply it had."""
+        self.prompt_ids(turn)
+        ids, log_probs = np.empty(0, np.int32), np.empty(0, np.float32)
+        reply = Completion(ids, log_probs, step.action, "stop", 0)
+        if sample := step.sample:
+            self._ids, text = sample.prompt_ids, self._model.decode(sample.token_ids)
+            reply = replace(reply, token_ids=sample.token_ids, text=text, finish=sample.finish)
+        self.add_reply(reply)
+
+    def _locate_message(self) -> tuple[int, int] | None:
+        """Return the ``Sample.observation_span`` of the last prompt: its newest message."""
+        if not (self._is_rewritten and self._past):
+            return None
+        with suppress(ModelError):  # a chat template that cannot continue a conversation
+            message = self._after(self._user, len(self._past))
+            return len(self._ids) - shared_length(self._ids[::-1], message[::-1]), len(self._ids)
+        return None
 
     def _warn_of_template(self, template: Template, commands: Sequence[str]) -> None:
         """Warn before a prompt with huge lists, or with think tags for a model that has its own."""

@@ -89,7 +89,8 @@ class Resume:
     snapshot: the environment's state there; None: the steps' actions are sent again and every
         observation is compared.
     watch: follows the episode from there on.
-    Where what is seen differs, the episode begins at its start instead, without ``steps``.
+    Where what is seen differs, the episode begins at its start instead, without ``steps``. Prompted
+    agents show the ``steps`` as if they had played them.
     """
 
     steps: tuple[Step, ...]
@@ -191,7 +192,13 @@ class LiveEpisode:
         spec = self.spec
         if self.episode is None:
             self.episode = Episode(
-                spec.key, spec.env_id, spec.env_seed, spec.group_id, spec.attempt, self.slot.env
+                spec.key,
+                spec.env_id,
+                spec.env_seed,
+                spec.group_id,
+                spec.attempt,
+                env=self.slot.env,
+                resumed_steps=tuple(self.steps),
             )
         index = len(self.steps)
         reward = self.steps[-1].reward if self.steps else 0.0
@@ -354,7 +361,7 @@ class EnvSlot:
         observation, info = self.env.reset(seed=env_seed, options=options)
         if resume is None:
             return observation, info, False
-        found = _replay(self.env, observation, resume)
+        found = _replay(self.env, observation, info, resume)
         if found is not None:
             return *found, True
         _logger.warning("%s (seed %d): replay diverged; begins afresh", env_id, env_seed)
@@ -433,12 +440,11 @@ def close_slots(slots: Sequence[EnvSlot]) -> int:
     return sum(not slot.join(deadline - time.monotonic()) for slot in slots)
 
 
-def _replay(env: TextEnv, observation: str, resume: Resume) -> tuple[str, Info] | None:
+def _replay(env: TextEnv, observation: str, info: Info, resume: Resume) -> tuple[str, Info] | None:
     """Take ``env`` from its start to ``resume``; None when something else is seen on the way."""
     if resume.snapshot is not None:
         observation, info = env.restore(resume.snapshot)
         return (observation, info) if observation == resume.observation else None
-    info = {}
     for step in resume.steps:
         if observation != step.observation:
             return None
@@ -446,4 +452,4 @@ def _replay(env: TextEnv, observation: str, resume: Resume) -> tuple[str, Info] 
         observation, _, terminated, truncated, info = env.step(reply)
         if terminated or truncated:
             return None
-    return (observation, info) if observation == resume.observation and info else None
+    return (observation, info) if observation == resume.observation else None

@@ -53,6 +53,17 @@ def describe_lost(names: Iterable[str]) -> str:
     )
 
 
+def describe_dropped(before: Mapping[str, int], state: Any) -> str | None:
+    """Return the warning if a program has changed ``state``, whose hashes were ``before``."""
+    after = hash_attributes(state)
+    if not (changed := [name for name in after if after[name] != before.get(name)]):
+        return None
+    return (
+        f"the program changed {list_names(changed)} in its copy of the state, so that change is "
+        "lost. Change the state in `learn`, and draw from generator(context.seed, task.group_id)"
+    )
+
+
 def list_names(names: Iterable[str]) -> str:
     """Return the names of attributes for a message."""
     return ", ".join(f"`{name}`" for name in sorted(names))
