@@ -13,6 +13,7 @@ from pz_agents.algorithms import Algorithm, Credit, grpo
 from pz_agents.algorithms.credit import group_advantages
 from pz_agents.algorithms.losses import Loss, imitation_loss
 from pz_agents.algorithms.rows import rewards_of, rows_of
+from pz_agents.algorithms.turns import split_turns
 from pz_envs.seeding import generator
 
 
@@ -70,7 +71,7 @@ def program(context, tasks):
 
 
 def credit(trajectories, options):
-    finished = [item for item in trajectories if item.status == "ok"]
+    finished = [item for item in split_turns(trajectories) if item.status == "ok"]
     groups = [item.group_id for item in finished]
     advantages = group_advantages(rewards_of(finished), groups, scale=options.scale)
     rows = []

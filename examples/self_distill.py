@@ -17,6 +17,7 @@ from pz_agents.algorithms import Algorithm, Credit, grpo
 from pz_agents.algorithms.credit import group_advantages
 from pz_agents.algorithms.losses import Loss, aggregate
 from pz_agents.algorithms.rows import rewards_of, rows_of
+from pz_agents.algorithms.turns import split_turns
 from pz_agents.rollout import single
 
 
@@ -49,7 +50,7 @@ def credit(trajectories, options, context):
         command = item.steps[turn].notes["solver"]
         return options.hint.format(command=command) if command else ""
 
-    finished = [item for item in trajectories if item.status == "ok"]
+    finished = [item for item in split_turns(trajectories) if item.status == "ok"]
     groups = [item.group_id for item in finished]
     advantages = group_advantages(rewards_of(finished), groups, scale=options.scale)
     teachers = context.log_probs(finished, hint)
