@@ -403,14 +403,8 @@ def report(
     """Write the leaderboards again; nothing is measured."""
     from pz_bench import store
     from pz_bench.commands.publishing import publish
-    from pz_envs.errors import ConfigError
 
-    names = store.suite_names(runs) if suite is None else (suite,)
-    if not names:
-        raise ConfigError(f"{runs} holds no suite yet. Begin with: pz-bench run --matrix")
-    if out is None:  # where `run` wrote them
-        out = runs / options.OUT
-        out = out if any((out / f"{name}.json").exists() for name in names) else options.OUT
+    names, out = _find_tables(runs, suite, out)
     problems, written = publish(runs, names, out, show=not as_json, check=check, details=details)
     if as_json:
         print_json({"suites": names, "written": written, "problems": problems})
@@ -420,6 +414,46 @@ def report(
         cells = len(store.cell_folders(runs))
         named = ", ".join(names)
         say(f"ok: {cells} cells and the tables of {named} are as they were written")
+
+
+@app.command(epilog=examples("regrade --suite my-questions"))
+def regrade(
+    suite: options.SuiteOption = None,
+    runs: options.RunsOption = options.RUNS,
+    out: options.OutOption = None,
+    as_json: options.JsonOption = False,
+) -> None:
+    """Grade the stored replies of one-turn games with today's grader.
+
+    No model is asked. It lists the episodes whose score moved, keeps each earlier result in its
+    cell's folder, and writes the leaderboards again. Exit status 3 means that a cell was skipped.
+    """
+    from pz_bench.commands.publishing import publish
+    from pz_bench.commands.regrade import regrade_suites
+
+    names, out = _find_tables(runs, suite, out)
+    cells = regrade_suites(runs, names, show=not as_json)
+    problems, written = publish(runs, names, out, show=False)
+    if as_json:
+        print_json({"cells": cells, "written": written, "problems": problems})
+    elif written:
+        say(f"open: {', '.join(str(out / f'{name}.html') for name in names)}")
+    is_incomplete = any("skipped" in cell for cell in cells)
+    raise typer.Exit(FAILED if problems else INCOMPLETE if is_incomplete else OK)
+
+
+def _find_tables(runs: Path, suite: str | None, out: Path | None) -> tuple[Sequence[str], Path]:
+    """Return the names of the suites that a command means, and the folder of their tables."""
+    from pz_bench import store
+    from pz_envs.errors import ConfigError
+
+    names = store.suite_names(runs) if suite is None else (suite,)
+    if not names:
+        raise ConfigError(f"{runs} holds no suite yet. Begin with: pz-bench run --matrix")
+    if out is None:  # where `run` wrote them
+        out = runs / options.OUT
+        out = out if any((out / f"{name}.json").exists() for name in names) else options.OUT
+    return names, out
 
 
 @app.command(epilog=examples("pack starter.tar.xz --suite starter"))

@@ -45,7 +45,7 @@ from pz_agents.rollout.episode import (
 )
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.rollout.global_random import GlobalRandomWatch
-from pz_agents.rollout.request_log import add_requests, mark_cut, stop_of
+from pz_agents.rollout.request_log import add_requests, log_of, mark_cut, stop_of
 from pz_agents.rollout.turn_requests import TurnRequests
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
@@ -473,6 +473,9 @@ class _Rollout:
         if problem:
             error = AgentError(f"the agent returned the reward {reward}, but {problem}")
             return self._end(live, error=error)
+        assert live.action is not None
+        if "own_reward" not in log_of(live.action.notes):
+            live.action = replace(live.action, notes={**live.action.notes, "own_reward": True})
         scores = {"score": reward, "max_score": 1.0, "score_norm": min(max(reward, 0.0), 1.0)}
         live.record("", reward, {**live.info, **scores, "success": reward >= 1})
         step = live.steps[-1]

@@ -37,6 +37,9 @@ from pz_envs.catalog import find, find_family
 from pz_envs.errors import ConfigError
 from pz_envs.jericho.games import MIT_ZORK1
 
+_LONG_PROMPT = 3000
+"""The mean tokens of prompts that grow until they fill a context of 8,192, at least."""
+
 
 class Effect(Enum):
     """What a change means for the cells that were measured before it."""
@@ -57,6 +60,8 @@ class _Stored(Protocol):
     def identity(self) -> Mapping[str, Any]: ...
     @property
     def release(self) -> str: ...
+    @property
+    def regraded(self) -> str: ...
     @property
     def episodes(self) -> Sequence[Any]: ...
     @property
@@ -129,6 +134,8 @@ def is_before(release: str, other: str) -> bool:
 
 def _affects(change: Change, cell: _Stored) -> bool:
     if not is_before(cell.release, change.release):
+        return False
+    if change.name in GRADING and not is_before(cell.regraded, change.release):
         return False
     return change.stored(cell) if change.stored else change.name in cell.findings
 
@@ -277,6 +284,17 @@ def _may_have_echoed(cell: _Stored) -> bool:
     return is_free and any(episode.invalid for episode in cell.episodes)
 
 
+def _may_have_overflowed(cell: _Stored) -> bool:
+    """Return whether prompts that repeat old lists were long enough to fill a usual context."""
+    env = cell.spec.env
+    long_lists = ("alfworld", "jericho", "scienceworld", "textworld", "webshop")
+    with suppress(ConfigError):  # the game is of a package that is not installed here
+        has_long_lists = not env.startswith("pz/") or find(env).family in long_lists
+        if has_long_lists and _was_told_think_tags(cell):
+            return any(e.prompt_tokens > _LONG_PROMPT * e.turns > 0 for e in cell.episodes)
+    return False
+
+
 def _had_think_switch(cell: _Stored) -> bool:
     """Return whether think tags went to a local model whose chat template reads `/think`."""
     language = cell.identity.get("spec", {}).get("train", {}).get("language") or {}
@@ -341,13 +359,22 @@ def _may_have_mentioned_format(cell: _Stored) -> bool:
     return any(episode.invalid or episode.format_errors for episode in cell.episodes)
 
 
-def _may_have_lost_answers(cell: _Stored) -> bool:
-    """Return whether a writer of prose had wrong answers in math, or in a file of questions."""
+def _answers_in_prose(cell: _Stored, families: Sequence[str] = ("math", "countdown")) -> bool:
+    """Return whether a writer of prose played one of these families, or a file of questions."""
     with suppress(ConfigError):  # the game is of a package that is not installed here
         env = cell.spec.env
-        if env == QUESTIONS_ENV or (env.startswith("pz/") and find(env).family == "math"):
-            return _writes_prose(cell) and not all(episode.success for episode in cell.episodes)
+        if env == QUESTIONS_ENV or (env.startswith("pz/") and find(env).family in families):
+            return _writes_prose(cell)
     return False
+
+
+def _may_have_lost_answers(cell: _Stored) -> bool:
+    """Return whether a writer of prose had wrong answers in math, or in a file of questions."""
+    return _answers_in_prose(cell, ["math"]) and not all(e.success for e in cell.episodes)
+
+
+def _has_cut_wins(cell: _Stored) -> bool:
+    return _answers_in_prose(cell) and any(e.success and e.cut_replies for e in cell.episodes)
 
 
 def _may_have_mixed_episodes(cell: _Stored) -> bool:
@@ -487,5 +514,21 @@ CHANGES = (
            "the route of `return_to_states` could end at the score's peak, before the win",
            stored=lambda cell: _trained_with(cell, "return_to_states")
            and not cell.spec.env.startswith("pz/")),
+    Change("stated-answers", "0.12.0", MARK,
+           "an answer before a remark, in several boxes, or with a suffix could be misgraded",
+           # Earlier cells have the mark `sentence-answers`, which has the same remedy.
+           stored=lambda cell: cell.release == "0.11.0" and _may_have_lost_answers(cell)),
+    Change("cut-replies", "0.12.0", MARK,
+           "the last line of a cut reply was graded as its answer, and could win by chance",
+           stored=_has_cut_wins),
+    Change("untagged-votes", "0.12.0", MARK,
+           "replies without a tag, if there were any, had no vote in `self-consistency`",
+           stored=lambda cell: cell.spec.algorithm == "self-consistency" and _writes_prose(cell)),
+    Change("old-lists", "0.12.0", MARK,
+           "a prompt that was too long, if any was, lost old turns and kept old lists of commands",
+           stored=_may_have_overflowed),
 )
 # fmt: on
+
+GRADING = frozenset({"format-mentions", "sentence-answers", "stated-answers", "cut-replies"})
+"""The names of the rows that `pz-bench regrade` mends."""

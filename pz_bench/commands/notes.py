@@ -15,7 +15,7 @@ from pz_agents.training.configure.cases import find_start, read_table
 from pz_agents.training.configure.remarks import list_remarks
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
-from pz_bench.cell.changes import CHANGES, Effect
+from pz_bench.cell.changes import CHANGES, GRADING, Effect
 from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
@@ -194,7 +194,10 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
 
 
 def _advise_fresh(name: str) -> str:
-    return f"To measure them again: the same command with --fresh {name}"
+    advice = f"To measure them again: the same command with --fresh {name}"
+    if name in GRADING:
+        return f"`pz-bench regrade` mends games of one turn, and asks no model. {advice}"
+    return advice
 
 
 def list_problems(runs: Path, jobs: Sequence[Job]) -> Iterator[str]:

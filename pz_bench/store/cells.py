@@ -45,10 +45,13 @@ _OF_SUITE = (
     *("row_label", "column_label", "folders", "spending", "usd", "training_usd"),
     *("superseded", "findings", "other_defaults", "needs_all_columns", "current_data", "included"),
 )
-_OPTIONAL = ("misplayed", "metric", "changes", "agent_changed", "no_update", "training_cpu_seconds")
+_OPTIONAL = (
+    *("misplayed", "metric", "changes", "agent_changed", "no_update", "training_cpu_seconds"),
+    "regraded",
+)
 
 
-@added_from("training_cpu_seconds", "included")
+@added_from("training_cpu_seconds", "included", "regraded")
 @dataclass(frozen=True, slots=True)
 class CellResult:
     """A cell and what is known of it: ``cell.json``, and its episodes where they were read too.
@@ -73,6 +76,7 @@ class CellResult:
     ``agent_changed``: the agent changed while it was scored.
     ``no_update``: its training has warned that it changed nothing.
     ``training_cpu_seconds`` is its training's CPU time, with child processes; 0 before 0.9.0.
+    ``regraded`` is the release whose `pz-bench regrade` last graded its replies.
     ``needs_all_columns``, ``current_data`` and ``included`` are as in ``SuiteCell``.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
@@ -123,6 +127,7 @@ class CellResult:
     current_data: tuple[tuple[str, str], ...] = field(default=(), repr=False, compare=False)
     training_cpu_seconds: float = field(default=0.0, compare=False)
     included: bool = field(default=False, repr=False, compare=False)
+    regraded: str = ""
 
     @property
     def title(self) -> str:

@@ -28,12 +28,13 @@ from pz_envs.webshop.goals import (
     draw_like_original,
 )
 from pz_envs.webshop.session import ObservationMode, Session
-from pz_envs.webshop.sources import BUILT_IN, open_shop
+from pz_envs.webshop.sources import BUILT_IN, PUBLISHED, open_shop
 
 SEARCH_PLACEHOLDER = "search[<query>]"
 """The admissible command that stands for every search; sent literally, it searches for the goal."""
 
 Draw = Literal["uniform", "faithful"]
+_FEW_GOALS = 50
 _MAX_HISTORY = 100
 
 _RULES = (
@@ -112,6 +113,11 @@ class WebShopEnv(TextEnv):
         self._range = self._goals.in_split(split)
         if source == BUILT_IN:
             warn_once(_describe_built_in_shop())
+        elif goals == "human" and len(self._range) < _FEW_GOALS and source == PUBLISHED:
+            warn_once(
+                f"WebShop-1000 has only {len(self._range)} human goals in the split `{split}`. "
+                "For thousands of tasks, add goals=synthetic"
+            )
         self._sums = np.cumsum(self._goals.weights(self._range)) if draw == "faithful" else None
         self.task_range = self._range if draw == "uniform" else None
         self._name = f"webshop/{self._shop.name}/{goals}"

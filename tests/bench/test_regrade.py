@@ -1,0 +1,98 @@
+"""``pz-bench regrade`` on cells that an earlier grader has scored."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from pz_agents.models.scripted import ScriptedModel
+from pz_agents.prompting.agents import ZeroShot
+from pz_agents.rollout.evaluate import play_held_out
+from pz_bench import store
+from pz_bench.cell import CellSpec, identity
+from pz_bench.cell.changes import Effect, list_changes
+from pz_bench.cli import main
+from pz_bench.runner.regrading import regrade_cell
+from pz_envs import replies
+from pz_envs.errors import ConfigError
+
+REPLIES = {
+    "remark": "Answer: 3\nI hope this helps!",
+    "cut": "Let us go step by step.\nNow we divide both sides by 3 to get the wanted side of it",
+    "plain": "3",
+}
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    """A cell of 0.11.0, whose grader read the last line of every reply."""
+    path = tmp_path / "questions.csv"
+    path.write_text("question,answer\n" + "".join(f"Puzzle {name}?,3\n" for name in REPLIES))
+    kwargs = {"path": str(path), "split": "all"}
+    spec = CellSpec(
+        algorithm="zeroshot", model="scripted:3", env="pz/Math-v0", env_kwargs=kwargs, episodes=3
+    )
+    folder = store.create_cell(tmp_path / "runs", spec, identity(spec))
+    model = ScriptedModel(
+        lambda prompt, seed: next(REPLIES[name] for name in REPLIES if f"Puzzle {name}" in prompt)
+    )
+    log = store.EpisodeLog(folder)
+    with monkeypatch.context() as old:
+        old.setattr(replies, "find_stated_answer", lambda text: None)
+        old.setattr(replies, "was_cut", lambda text: False)
+        agent = ZeroShot(model, max_new_tokens=64)
+        for episode in play_held_out(agent, spec.env, 3, env_kwargs=kwargs):
+            log.append(store.record(int(episode.key), episode))
+    log.close()
+    store.write_cell(folder, replace(store.finish_cell(folder, "done"), release="0.11.0"))
+    return folder
+
+
+def read_wins(folder):
+    return {e.steps[0]["observation"] for e in store.read_episodes(folder) if e.success}
+
+
+def test_regrade_moves_scores_and_keeps_the_old_result(folder):
+    marks = list_changes(store.read_result(folder), Effect.MARK)
+    assert [change.name for change in marks] == ["stated-answers", "cut-replies"]
+    result = regrade_cell(folder)
+    assert (len(result.gained), len(result.lost)) == (1, 1)
+    assert read_wins(folder) == {"Puzzle remark?", "Puzzle plain?"}
+    assert read_wins(folder / "before-regrade-1") == {"Puzzle cut?", "Puzzle plain?"}
+    assert list_changes(store.verify_cell(folder), Effect.MARK) == []
+    assert regrade_cell(folder).kept is None
+
+
+def test_regrade_refuses_a_changed_file(folder, tmp_path):
+    path = tmp_path / "questions.csv"
+    path.write_text(path.read_text().replace(",3", ",14"))
+    with pytest.raises(ConfigError, match="has changed"):
+        regrade_cell(folder)
+    assert read_wins(folder) == {"Puzzle cut?", "Puzzle plain?"}
+
+
+def test_regrade_skips_packed_and_long_cells(tmp_path, capsys):
+    runs, other, archive = (str(tmp_path / name) for name in ("runs", "other", "a.tar.xz"))
+    main(
+        [
+            "run",
+            "-a",
+            "expert",
+            "-e",
+            "pz/Math-v0,pz/Sokoban-v0",
+            "-n",
+            "2",
+            "--seeds",
+            "0",
+            "--runs",
+            runs,
+        ]
+    )
+    main(["pack", archive, "--transcripts", "0", "--runs", runs])
+    main(["merge", archive, "--runs", other])
+    capsys.readouterr()
+    assert main(["regrade", "--runs", runs, "--json"]) == 0
+    (cell,) = json.loads(capsys.readouterr().out)["cells"]
+    assert (cell["before"], cell["after"], cell["kept"]) == (1, 1, None)
+    assert main(["regrade", "--runs", other, "--out", str(tmp_path / "out")]) == 3
+    assert "packed without its replies" in capsys.readouterr().out
