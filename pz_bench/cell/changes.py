@@ -373,6 +373,12 @@ def _may_have_lost_answers(cell: _Stored) -> bool:
     return _answers_in_prose(cell, ["math"]) and not all(e.success for e in cell.episodes)
 
 
+def _may_have_misread_answers(cell: _Stored) -> bool:
+    """Return whether 0.11.0 graded a model's prose; earlier cells have `sentence-answers`."""
+    is_scripted = (cell.spec.model or "").startswith("scripted:")
+    return cell.release == "0.11.0" and not is_scripted and _may_have_lost_answers(cell)
+
+
 def _has_cut_wins(cell: _Stored) -> bool:
     return _answers_in_prose(cell) and any(e.success and e.cut_replies for e in cell.episodes)
 
@@ -516,8 +522,7 @@ CHANGES = (
            and not cell.spec.env.startswith("pz/")),
     Change("stated-answers", "0.12.0", MARK,
            "an answer before a remark, in several boxes, or with a suffix could be misgraded",
-           # Earlier cells have the mark `sentence-answers`, which has the same remedy.
-           stored=lambda cell: cell.release == "0.11.0" and _may_have_lost_answers(cell)),
+           stored=_may_have_misread_answers),
     Change("cut-replies", "0.12.0", MARK,
            "the last line of a cut reply was graded as its answer, and could win by chance",
            stored=_has_cut_wins),

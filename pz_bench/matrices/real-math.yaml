@@ -34,9 +34,8 @@ tables:
     columns: [DAPO-Math, GSM8K, MATH-500]
     note: >-
       Each column is a fixed sample of its test set; DAPO-Math's is the part that pz holds out.
-      Replies are greedy and end after 256 tokens, which cuts many solutions short. Such a reply is
-      graded by its last line, and can be right by chance. The control always gives the answer that
-      is most frequent in the whole test set.
+      Replies are greedy and end after 256 tokens, which cuts many solutions short. The control always
+      gives the answer that is most frequent in the whole test set.
 display_names:
   zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct: SmolLM2-360M-Instruct
   zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct: SmolLM2-1.7B-Instruct
