@@ -204,16 +204,17 @@ class Steps:
         if not math.isnan(metrics.get("reward", math.nan)):
             self.rewards.append(metrics["reward"])
         score = None
+        is_due = is_last or step % (settings.eval_every or settings.save_every) == 0
         if not settings.eval_episodes:
             score = sum(self.rewards) / len(self.rewards) if self.rewards else None
-        elif is_last or step % (settings.eval_every or settings.save_every) == 0:
-            if saves and self.saved < step and not self.trainer.EVALUATION_CHANGES_STATE:
-                self._save(None)  # an evaluation may take longer than a scheduler waits
-            score = self._evaluate(metrics)
+        elif is_due:
+            score = self._evaluate(metrics, saves=saves)
         metrics.update(read_bill(self.folder).metrics())
         if step == 1 and has_limit() and "api_requests" not in metrics:
             _logger.warning(_NOT_METERED)
         stops = self.stopper.observe(metrics)
+        if stops and settings.eval_episodes and not is_due:
+            score = self._evaluate(metrics, saves=True)
         metrics["seconds"] = time.monotonic() - self.began
         metrics["rollout_seconds"] = self.collected - self.began
         metrics["learn_seconds"] = self.learned - self.collected
@@ -230,8 +231,13 @@ class Steps:
             forget_replies(self.folder)
         STEPS.info("step %d/%d %s", step, settings.steps, metrics_text(metrics))
 
-    def _evaluate(self, metrics: dict[str, float]) -> float:
-        """Add an evaluation to ``metrics`` and return the score that ranks checkpoints."""
+    def _evaluate(self, metrics: dict[str, float], *, saves: bool) -> float:
+        """Add an evaluation to ``metrics`` and return the score that ranks checkpoints.
+
+        A step that ``saves`` does so first: an evaluation may take longer than a scheduler waits.
+        """
+        if saves and self.saved < self.done and not self.trainer.EVALUATION_CHANGES_STATE:
+            self._save(None)
         episodes = 0 if self.settings.eval_episodes == "all" else self.settings.eval_episodes
         with self.progress.phase("evaluating", self.done, episodes), self.interrupt.allowed():
             evaluated, score = self.trainer.evaluate()
