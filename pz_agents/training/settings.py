@@ -524,6 +524,10 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """In one fixed game, start most groups in states that were reached before, and replay the best
     episode. A game without snapshots, or with chance, is trained as without it."""
 
+    replay_keeps_group_size: bool = False
+    """With `return_to_states`, a replay replaces the last attempt of its group; else it is added.
+    `recommended` sets it for your own credit rule."""
+
     concurrency: int = pydantic.Field(default=256, ge=1)
     """Episodes alive at once."""
 
@@ -741,6 +745,8 @@ def algorithm_options(settings: TrainSettings) -> Settings:
     defaults = algorithm.defaults
     given = spell_options_as_stored(accept_names("options", settings.options))
     values = {**defaults.model_dump(), **fill_legacy_defaults(settings.algorithm, given)}
+    if settings.kl_reward and "beta" in values and "beta" not in given:
+        values["beta"] = 0.0  # the algorithm's own would count the KL twice
     pays_later = settings.reward_function or settings.reward_model or settings.return_to_states
     if "max_rounds" in values and pays_later:
         # Dynamic sampling happens during play, where only the environment's reward is known.

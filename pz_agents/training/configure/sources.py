@@ -10,7 +10,7 @@ import functools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
-from pz_agents.algorithms import TRAINERS
+from pz_agents.algorithms import TRAINERS, load_algorithm, name_algorithm
 from pz_agents.config import merge_settings
 from pz_agents.models._recipes import PREFIX as RECIPE
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
@@ -77,16 +77,34 @@ def list_sources(
             for origin, values in presets
         ]
     names = {} if choice.text is None else {"preset": choice.text}
-    return [
+    chosen = [
         *presets,  # the method's defaults, then presets by layer, then what they adapt to
         *recommended,
         *_fit_prior([*presets, *recommended, Source(USER, known)], algorithm, choice.names),
         *implied,
         *fitted,
+    ]
+    return [
+        *chosen,
+        *(() if algorithm else _yield_to_user(chosen, given)),
         Source(USER, given),
         *start,
         Source(USER if given.get("preset") else DERIVED, names),
     ]
+
+
+def _yield_to_user(chosen: Sequence[Source], given: Mapping[str, Any]) -> Iterator[Source]:
+    """Yield neutral values for those ``chosen`` settings with which RL would be refused."""
+    values = merge_sources([*chosen, Source(USER, given)]).values
+    options, own_options = values.get("options"), given.get("options", {})
+    has_beta = isinstance(options, Mapping) and options.get("beta")
+    if given.get("kl_reward") and has_beta and "beta" not in own_options:
+        yield Source(DERIVED, {"options": {"beta": 0.0}})
+    is_corrected = values.get("correction", "none") != "none"
+    if is_corrected and values.get("temperature", 1) != 1 and "temperature" not in given:
+        algorithm = load_algorithm(name_algorithm(values.get("algorithm", "grpo")))
+        if hasattr(algorithm.defaults, "reflection_temperature"):  # R3L
+            yield Source(DERIVED, {"temperature": 1.0})
 
 
 def _fits_network(sources: Sequence[Source]) -> bool:

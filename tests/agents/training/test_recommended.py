@@ -363,3 +363,19 @@ def test_recommended_takes_a_file_of_questions(tmp_path, algorithm):
     given = {"algorithm": algorithm, "model": "mini", "datasets": [str(tmp_path / "qa.csv")]}
     settings = build_settings({**given, "preset": "recommended"}, "test")
     assert (settings.env, settings.max_turns) == ("pz/Data-v0", 1)
+
+
+@pytest.mark.parametrize(
+    "given", [{"algorithm": "opmd"}, {"algorithm": "grpo", "preset": "grpo-paper", "steps": 1}]
+)
+def test_kl_reward_replaces_a_beta_that_was_not_given(given):
+    given = {"env": "pz/NumberLine-v0", "model": "mini", **given}
+    assert build_settings(given, "test").resolved()["options"]["beta"]
+    assert not build_settings({**given, "kl_reward": 0.1}, "test").resolved()["options"]["beta"]
+
+
+def test_recommended_r3l_takes_a_correction():
+    given = {"algorithm": "r3l", "env": "pz/NumberLine-v0", "preset": "recommended"}
+    assert build_settings(given, "test").temperature == 3
+    corrected = build_settings({**given, "correction": "token_truncate"}, "test")
+    assert corrected.resolved()["temperature"] == 1
