@@ -75,6 +75,7 @@ class Returns:
                 scout=self._scout,
                 first_group=first_group,
                 is_practice=context.step > (1 - PRACTICE_SHARE) * self._settings.steps,
+                keeps_group_size=self._settings.replay_keeps_group_size,
             )
 
     def credit(
