@@ -161,7 +161,7 @@ class Player:
             name, seed = self.environments[index].env, _task_seed(settings, number, place)
             tasks.setdefault(index, []).append(Task(name, seed, _group_id(number, place)))
         played = [
-            episode
+            self.state.note_commands(episode)
             for index, own in tasks.items()
             for episode in self._play_tasks(self.environments[index], own, number)
         ]
@@ -425,6 +425,12 @@ def take_precision(
 
 def _group_id(number: int, place: int) -> str:
     return f"batch{number:06d}/task{place:04d}"
+
+
+def find_first_group(group_id: str) -> str:
+    """Return the id of the task's own group, also for one that was played in its place."""
+    task = _GROUP_ID.match(group_id)
+    return task[0] if task else group_id
 
 
 def _task_seed(settings: TrainSettings, number: int, place: int) -> int:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.collector import Player, find_first_group
 from pz_agents.llm_rl.default_engine import survive_default_engine
 from pz_agents.llm_rl.publishing import load_published
 from pz_agents.rollout import ExperienceStore
@@ -142,7 +142,7 @@ def explore(
             batch += 1
             episodes = player.play(batch)
             budget.add(episodes)
-            store.append(episodes, step, batch=batch)
+            store.append(episodes, step, batch=batch, bundle=find_first_group)
             played += 1
             if on_batch is not None:
                 on_batch(batch, step)

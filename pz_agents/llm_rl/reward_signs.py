@@ -5,7 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from pz_agents.config import Settings
 from pz_agents.errors import AgentError, FailureBudgetError
+from pz_agents.prompting.reflect_retry import RetryOptions
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.rollout.request_log import NO_CALL_CAUSES
 from pz_agents.types import Trajectory
@@ -18,7 +20,7 @@ class RewardSigns:
 
     def __init__(self) -> None:
         self._budget = FailureBudget()
-        self._is_settled = self._has_finished = False
+        self._is_settled = self._has_finished = self._are_wins_settled = False
 
     def check_played(self, played: Sequence[Trajectory], *, is_last_chance: bool) -> None:
         """Stop a run that would end without a finished episode; a short one has no failure budget.
@@ -58,6 +60,23 @@ class RewardSigns:
                 "only rewards are learned from. Set `reward` in the Outcome of each step"
             )
 
+    def check_wins(self, played: Sequence[Trajectory], algorithm: str) -> None:
+        """Warn if an ``algorithm`` that learns from wins plays a game that seems to report none."""
+        self._are_wins_settled |= any(episode.success for episode in played)
+        if not self._are_wins_settled and any(map(_may_have_won, played)):
+            self._are_wins_settled = True
+            _logger.warning(
+                "%s learns from wins, and the game has paid rewards but reported no win, so every "
+                'attempt counts as lost. Report wins as `info["success"]` or `Outcome.success`, or '
+                "take grpo, which needs only rewards",
+                algorithm,
+            )
+
+
+def needs_wins(options: Settings) -> bool:
+    """Return whether an algorithm with these options learns from an episode's ``success``."""
+    return isinstance(options, RetryOptions) or getattr(options, "accept", None) == "success"
+
 
 def check_first_step(played: Sequence[Trajectory], agent: str) -> None:
     """Stop a run whose first episodes show that it cannot learn.
@@ -75,6 +94,11 @@ def check_first_step(played: Sequence[Trajectory], agent: str) -> None:
             f"the {len(played)} episodes of the first step made no call to the model, so there is "
             f"nothing to train. {NO_CALL_CAUSES}"
         )
+
+
+def _may_have_won(episode: Trajectory) -> bool:
+    """Return whether an episode has the maximum score, or a reward in a game without a maximum."""
+    return episode.score >= episode.max_score if episode.max_score else bool(episode.reward)
 
 
 def _makes_progress(episode: Trajectory) -> bool:

@@ -29,11 +29,11 @@ from pz_agents.data.mixture import ORDERED, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.learner.memory import advice, shortened_context
 from pz_agents.llm_rl.checks import check
-from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.collector import Player, find_first_group
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.episode_metrics import episode_metrics, share_of_identical_groups
 from pz_agents.llm_rl.publishing import Publisher
-from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step
+from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step, needs_wins
 from pz_agents.models import load_model, starting_model
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, episode_key
@@ -46,6 +46,7 @@ from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors, write_tensors
 from pz_agents.training.configure.default_rate import warn_of_high_rate
+from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored
 from pz_agents.training.run_notes import RolloutSample
 from pz_agents.training.settings import TrainSettings
@@ -271,6 +272,8 @@ class LanguageModelTrainer(Trainer):
             self._signs.check_functions(self._played, self._episodes)
         elif not imitates(settings.algorithm):
             self._signs.check_environment(self._played)
+        if needs_wins(self.collector.options):
+            self._signs.check_wins(self._played, settings.algorithm)
 
     def learn(self, step: int) -> dict[str, float]:
         """Update the policy from the collected episodes and return the step's metrics."""
@@ -447,7 +450,13 @@ class LanguageModelTrainer(Trainer):
     def explain_no_update(self) -> str:
         """Return why the policy has had no update; empty if it has had one."""
         if self.learner.updates:
-            return ""
+            lines = read_metrics(self.folder / "metrics.jsonl")
+            if not lines or any(line.get("grad_norm") != 0 for line in lines):
+                return ""
+            return (
+                "Every gradient was 0, as when no episode earns a reward. "
+                "Take tasks that the model sometimes solves"
+            )
         if imitates(self.settings.algorithm):
             return "No episode had a reply to learn from"
         return (
@@ -502,7 +511,9 @@ class LanguageModelTrainer(Trainer):
     def _keep(self, played: Sequence[Trajectory], step: int, number: int | None = None) -> None:
         """Store what weights of ``step`` steps played, unless the run is broken."""
         self.budget.add(played)
-        self.store.append(played, step, batch=number)
+        # A step that does not take all groups must get DAPO's replacements with their task.
+        bundle = str if self.in_turn else find_first_group
+        self.store.append(played, step, batch=number, bundle=bundle)
 
     def save(self, folder: Path) -> None:
         """Write the policy, the state, the optimizer, the counters, and the unused episodes."""

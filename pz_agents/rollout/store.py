@@ -19,7 +19,7 @@ import struct
 import time
 import uuid
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Literal, get_args
@@ -108,7 +108,12 @@ class ExperienceStore:
         self.close()
 
     def append(
-        self, trajectories: Iterable[Trajectory], step: int, *, batch: int | None = None
+        self,
+        trajectories: Iterable[Trajectory],
+        step: int,
+        *,
+        batch: int | None = None,
+        bundle: Callable[[str], str] = str,
     ) -> None:
         """Add finished episodes, in one transaction.
 
@@ -120,6 +125,7 @@ class ExperienceStore:
             trajectories: the episodes.
             step: optimizer steps done by the weights that played them; see ``rollback``.
             batch: what ``batches`` says from now on.
+            bundle: names a group by its id. Groups of one name are counted and leased as one.
 
         Raises:
             DataError: a group was leased or consumed already, or a trajectory cannot be stored.
@@ -130,7 +136,7 @@ class ExperienceStore:
                 key = trajectory.key
                 if db.execute("SELECT 1 FROM trajectories WHERE traj_id = ?", (key,)).fetchone():
                     continue
-                group_id = trajectory.group_id or key
+                group_id = bundle(trajectory.group_id or key)
                 samples = [sample for step in trajectory.steps for sample in step.samples]
                 self._join_group(db, group_id, key, step)
                 db.execute(

@@ -148,6 +148,15 @@ def test_one_step_ahead_each_step_trains_on_what_the_weights_before_played(micro
     assert all(len(steps) == 1 for steps in uses_of(tmp_path).values())
 
 
+def test_dapo_keeps_its_replacements_when_it_plays_ahead(micro, tmp_path):
+    given = {"algorithm": "dapo", "steps": 1, "group_size": 2, "seed": 1}
+    train(settings(micro, **given), tmp_path / "alone")
+    ahead = settings(micro, **given, max_staleness=1)
+    train(ahead, tmp_path / "ahead", wait=explorer_beside(ahead, tmp_path / "ahead"))
+    [alone], [line] = (read_metrics(tmp_path / run / "metrics.jsonl") for run in ("alone", "ahead"))
+    assert line["groups"] == alone["groups"] > line["usable_groups"] == GROUPS
+
+
 def test_groups_that_are_too_old_are_dropped_and_counted(micro, tmp_path):
     chosen = settings(micro, max_staleness=1, steps=3)
     assert explore(chosen, tmp_path, goes_on=a_few_times(4)) == 2

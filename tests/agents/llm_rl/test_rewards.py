@@ -276,6 +276,21 @@ def test_a_function_that_never_pays_is_named_and_then_stops_the_run(policy, capl
         signs.check_functions(played[1:], paid)
 
 
+@pytest.mark.parametrize(
+    ("facts", "warns"),
+    [
+        ({"reward": 1.0, "max_score": 0.0}, True),
+        ({"score": 2.0, "max_score": 2.0}, True),
+        ({"score": 1.0, "max_score": 2.0}, False),
+        ({"reward": 1.0, "max_score": 0.0, "success": True}, False),
+    ],
+)
+def test_r3l_warns_of_a_game_that_reports_no_win(policy, caplog, facts, warns):
+    played = replace(episode(policy, ["a"]), **{"success": False} | facts)
+    RewardSigns().check_wins([played], "r3l")
+    assert ("r3l learns from wins" in caplog.text) == warns
+
+
 def test_an_asynchronous_function_keeps_its_loop_also_inside_a_notebooks():
     lock = asyncio.Lock()
 

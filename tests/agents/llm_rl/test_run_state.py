@@ -202,6 +202,14 @@ def test_memory_is_frozen_in_evaluation(settings, tmp_path, algorithm):
     assert [item.steps[0].notes for item in played] == [{"batches": 2, "turns": 1}] * 2
 
 
+@pytest.mark.parametrize("workers", [0, 1])
+def test_memory_learns_from_admissible_commands(settings, tmp_path, workers):
+    counted = '"played": len(trajectories[0].steps[0].admissible_commands)'
+    (tmp_path / "noting.py").write_text(NOTING.replace('"played": played', counted))
+    train(settings(agent=f"{tmp_path}/noting.py:Noting", steps=1, workers=workers), tmp_path / "r")
+    assert column(tmp_path / "r", "agent/played") == [2]
+
+
 @pytest.mark.parametrize(
     "method",
     [

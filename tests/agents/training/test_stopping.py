@@ -171,6 +171,18 @@ def stopped(micro, tmp_path_factory, with_plots) -> Path:
     return folder
 
 
+def test_early_stop_between_checkpoints_is_evaluated(micro, tmp_path):
+    chosen = settings(micro, save_every=5, early_stopping={"metric": "reward", "patience": 1})
+    train(TrainSettings(**chosen), tmp_path)
+    lines = read_metrics(tmp_path / "metrics.jsonl")
+    assert [line.get("eval_episodes") for line in lines] == [None, 2]
+
+
+def test_ppo_says_that_no_weight_has_moved(micro, tmp_path, caplog):
+    train(TrainSettings(**settings(micro, steps=1)), tmp_path)
+    assert "no update: the weights are those that the run began with" in caplog.text
+
+
 def test_a_run_stops_early_with_a_checkpoint_a_policy_and_its_plots(stopped):
     lines = read_metrics(stopped / "metrics.jsonl")
     assert [line["step"] for line in lines] == [1, 2, 3, 4]
