@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import load_algorithm
-from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptTokens
+from pz_agents.learner.memory import OBSERVATION_TOKENS, STORED_BYTES, USED_REPLY, PromptTokens
 from pz_agents.learner.training_time import DECODE_FLOPS, estimate_passes, estimate_training
 from pz_agents.learner.workload import LEARN_FLOPS, USED_TURNS, RunTokens
 from pz_agents.methods import LEARN
@@ -64,9 +64,6 @@ core."""
 
 _SCORED_COMMANDS = 10
 """Commands of a state; a server reads the whole prompt again to score each."""
-
-STORED_BYTES = 12
-"""Bytes on disk for each token that a training has played: its id, its log-prob, its text."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,3 +71,13 @@ def test_python_without_pinned_wheels_is_refused(install, tmp_path, program):
     done = install("bench")
     assert done.returncode == 1
     assert "pz needs Python 3.11 to 3.14" in done.stdout
+
+
+@pytest.mark.parametrize("file", ["constraints-gpu.txt", "tools/constraints-vllm.txt"])
+def test_gpu_pins_have_the_tests_accelerate(file):
+    """The simulated card must meet the FSDP2 that a real one does: 1.15 rounded the log-probs."""
+    ours, theirs = (
+        next(line for line in (ROOT / name).read_text().split() if line.startswith("accelerate=="))
+        for name in ("constraints.txt", file)
+    )
+    assert ours == theirs

@@ -154,3 +154,32 @@ def test_another_architecture_has_no_plan_no_limit_and_advice_without_prices(tmp
         plan_memory(settings, Machine())
     assert longest_row(settings) == 0
     assert "lora_rank=16, max_turns=15" in advice(settings, 300)
+
+
+def plan_on_trl(**changes):
+    presets = "r3l-study,r3l-alfworld,grpo,qwen2.5-7b,8x80gb-7b"
+    settings = TrainSettings(preset=presets, backend="trl", options={"beta": 0.01}, **changes)
+    return plan_memory(settings, Machine.parse("8x80"))
+
+
+def test_trl_ranks_load_two_float32_models_on_the_host():
+    plan = plan_on_trl()
+    assert plan.fits
+    assert plan.host_bytes >= 8 * 2 * 4 * plan.shape.parameters
+
+
+def test_ddp_keeps_buckets_and_a_float32_reference():
+    plan = plan_on_trl(trl={"fsdp": False})
+    sizes = [plan.learner[name] / plan.shape.parameters for name in ("gradients", "reference")]
+    assert sizes == [8, 4]
+
+
+def test_plan_refuses_offload_with_trl():
+    with pytest.raises(ConfigError, match="`backend=trl` cannot follow `offload`.*backend=pz"):
+        check_plan(plan_on_trl(offload=True))
+
+
+def test_plan_counts_the_stored_episodes():
+    short, long = plan_on_trl(steps=1), plan_on_trl(steps=100)
+    assert long.experience_bytes == pytest.approx(100 * short.experience_bytes)
+    assert "experience.db" in plan_text(long)

@@ -1,0 +1,55 @@
+"""Writes a plan for a terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pz_agents.learner.memory.footprint import size_text
+from pz_agents.learner.memory.plan import Plan
+from pz_agents.learner.memory.remedies import describe_remedy
+
+
+def plan_text(plan: Plan) -> str:
+    """Return the plan for a terminal."""
+    settings, machine = plan.settings, plan.machine
+    usable = f", of which tensors may take {size_text(machine.usable)} each" if plan.gpus else ""
+    lines = [f"{settings.model}, {plan.shape.parameters:,} parameters, on {machine}{usable}"]
+    tables = {
+        f"learner ({plan.ranks} x), {plan.tokens:,} tokens": plan.learner,
+        f"engine ({settings.engines} x)": plan.engine,
+        "first GPU, while it plays": plan.playing,
+    }
+    rows: list[tuple[str, int]] = []
+    for title, parts in tables.items():
+        if parts:
+            rows.append((title, sum(parts.values())))
+            rows += [(f"  {name}", size) for name, size in parts.items()]
+    rows += [("host memory", plan.host_bytes), ("disk", plan.disk_bytes)]
+    rows.append(("  one checkpoint", plan.checkpoint_bytes))
+    rows.append(("disk for experience.db", plan.experience_bytes))
+    lines += [f"{name:<32}{size_text(size):>10}" for name, size in rows if size]
+    if plan.gpus and plan.fits:
+        most = min(plan.longest_row, max(plan.shape.context, plan.row))
+        lines.append(
+            f"Rows of up to {most:,} tokens fit; the longest episode has about {plan.row:,}."
+        )
+        if not plan.fits_every_row:
+            lines.append(f"Longer rows are cut. {describe_remedy(plan)}")
+        lines += _list_warnings(plan)
+    return "\n".join(lines)
+
+
+def _list_warnings(plan: Plan) -> Iterator[str]:
+    """Yield what may slow down or stop a run that can start."""
+    if not plan.fits_playing:
+        fix = "Lower `engine_memory`" if "engine" in plan.playing else "Take a smaller model"
+        yield f"The first GPU may run out of memory while it plays long episodes. {fix}."
+    if plan.cached_share < 1:
+        yield (
+            f"The prefix cache holds {plan.cached_share:.0%} of the live episodes at their "
+            "longest, so prompts may be read again. Lower `slots`."
+        )
+    first, count = plan.gpus, plan.machine.gpus
+    if first < count:
+        idle = f"GPU {first} stays" if first == count - 1 else f"GPUs {first} to {count - 1} stay"
+        yield f"{idle} idle. `learner_ranks` and `engines` say how many a run takes."
