@@ -586,6 +586,8 @@ def _read_sample(plain: dict[str, Any], arrays: tuple[Ids, Ids, LogProbs]) -> Sa
     allowed = tuple(np.array(ids, np.int32) for ids in plain.pop("allowed", ()))
     choices = tuple(map(tuple, plain.pop("choices", ())))
     masks = read_masks(plain.pop("masks")) if "masks" in plain else ()
+    if "observation_span" in plain:
+        plain["observation_span"] = tuple(plain["observation_span"])
     return Sample(*arrays, **plain, allowed=allowed, choices=choices, masks=masks)
 
 
@@ -599,6 +601,8 @@ def _plain_sample(sample: Sample) -> dict[str, Any]:
         plain["masks"] = write_masks(sample.masks)
     if sample.quoted:
         plain["quoted"] = True
+    if sample.observation_span is not None:
+        plain["observation_span"] = sample.observation_span
     return plain
 
 

@@ -67,6 +67,7 @@ _REFERENCES = {"random": "#a7afb8", "expert": "#6b7580"}
 _DASHES = ("solid", (0, (5, 2)), (0, (1.5, 1.5)), (0, (6, 2, 1.5, 2)))
 _ROUND_STEPS = (1, 2, 2.5, 5, 10)
 _LONGEST_NAME = 44
+_LONGEST_IN_LEGEND = 60
 _LETTER = 0.063
 """Inches that a letter of a name takes."""
 
@@ -248,7 +249,7 @@ def legend(axes: Any, lines: Sequence[Any], labels: Sequence[str]) -> None:
         labelspacing=0.3,
     )
     for text, label in zip(box.get_texts(), labels, strict=False):
-        text.set_text(name(label))
+        text.set_text(name(label, _LONGEST_IN_LEGEND))
 
 
 def set_curve_ticks(axes: Any, x_intervals: int = 5, y_intervals: int = 5) -> None:
