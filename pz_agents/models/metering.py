@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
+import math
 import os
 import pkgutil
 import threading
@@ -82,6 +83,10 @@ class Meter:
 
     def admit(self) -> None:
         """Return when a request may be sent. It is called before every try."""
+
+    def count_affordable(self, spending: Spending) -> float:
+        """Return how many requests that take ``spending`` still fit into the payer's limit."""
+        return math.inf
 
     def was_answered(self) -> bool:
         """Return whether the model has lately answered the same payer in another process."""

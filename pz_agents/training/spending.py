@@ -122,6 +122,7 @@ class RunMeter(LoggingMeter):
     def __init__(self, run: Mapping[str, Any], spec: str) -> None:
         self._folder, self._model = Path(run["folder"]), without_address(spec)
         self._terms = Bill(**run["terms"])
+        self._is_worker = run.get("process") != os.getpid()
         self._price = price_of(spec, self._terms.prices)
         if self._terms.max_usd is not None:
             check_priced(spec, self._terms.prices)
@@ -140,6 +141,13 @@ class RunMeter(LoggingMeter):
             (self._folder / _REFUSAL).write_text(reason, "utf-8")
             raise LimitReachedError(reason)
 
+    def count_affordable(self, spending: Spending) -> float:
+        """Return how many such requests the limit has room for; 0 in one of several workers."""
+        limit, usd = self._terms.max_usd, self.usd(spending)
+        if limit is None or self._is_free:
+            return math.inf
+        return 0.0 if self._is_worker or not usd else max(limit - self._sum_usd(), 0.0) / usd
+
     def add(self, spending: Spending) -> None:
         """Count what a try has taken, in the run's file."""
         super().add(spending)
@@ -154,15 +162,18 @@ class RunMeter(LoggingMeter):
         spending = read_bill(self._folder).models.get(self._model, Spending())
         return spending.requests > 0 and is_recent(self._folder / SPENDING)
 
-    def _find_stop(self) -> str | None:
-        limit = self._terms.max_usd
-        if limit is None:
-            return None
+    @property
+    def _is_free(self) -> bool:
+        return self._price is not None and not (self._price.read or self._price.write)
+
+    def _sum_usd(self) -> float:
         bill = read_bill(self._folder)
         priced = ((price_of(name, self._terms.prices), part) for name, part in bill.models.items())
-        usd = math.fsum(price.usd(spending) for price, spending in priced if price)
-        is_free = self._price is not None and not (self._price.read or self._price.write)
-        if usd < limit or is_free:
+        return math.fsum(price.usd(spending) for price, spending in priced if price)
+
+    def _find_stop(self) -> str | None:
+        limit = self._terms.max_usd
+        if limit is None or self._is_free or (usd := self._sum_usd()) < limit:
             return None
         return f"the run has spent ${usd:,.4f} of its limit of ${limit:g}. To go on: --max-usd MORE"
 
@@ -219,7 +230,8 @@ def meter_run(
     limit = before.max_usd if max_usd is None else max_usd
     given = {"max_usd": limit, "prices": override_prices(before.prices, prices)}
     terms = parse_settings(Bill, given, "train").model_dump()
-    with pass_on_meter(kind, {"folder": place, "terms": terms, "start": time.time_ns()}):
+    run = {"folder": place, "terms": terms, "start": time.time_ns(), "process": os.getpid()}
+    with pass_on_meter(kind, run):
         yield
 
 

@@ -124,9 +124,26 @@ class Allowance:
         """Return why no more requests are sent; None while they are."""
         self._follow_ledger()
         for unit, most in self.left.items():
-            if math.fsum(bill.get(unit, 0.0) for bill in self.bills.values()) > most:
+            if self._sum(unit) > most:
                 return describe_stop(unit, self.limits[unit])
         return None
+
+    def count_affordable(self, spending: Spending, price: Price | None) -> float:
+        """Return how many such requests fit into one cell's equal share of what is left."""
+        self._follow_ledger()
+        costs = {
+            "usd": price.usd(spending) if price else 0.0,
+            "tokens": spending.prompt_tokens + spending.sampled_tokens,
+        }
+        counts = [
+            max(most - self._sum(unit), 0.0) / costs[unit]
+            for unit, most in self.left.items()
+            if costs[unit]
+        ]
+        return min(counts, default=math.inf) / max(len(self.bills), 1)
+
+    def _sum(self, unit: str) -> float:
+        return math.fsum(bill.get(unit, 0.0) for bill in self.bills.values())
 
     def _follow_ledger(self) -> None:
         for cell_id in self.ledger.read_changed() & self.bills.keys():

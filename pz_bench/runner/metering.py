@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
+import math
 import signal
 import threading
 import time
@@ -81,6 +82,13 @@ class CellMeter(LoggingMeter):
             time.sleep(_POLL_SECONDS)
         raise ModelError("the cell is stopped, so it sends no more requests")
 
+    def count_affordable(self, spending: Spending) -> float:
+        """Return how many such requests the cell's share of the allowance has room for."""
+        if self._allowance is None:
+            return math.inf
+        with self._lock:
+            return self._allowance.count_affordable(spending, self._price)
+
     def usd(self, spending: Spending) -> float | None:
         """Return what ``spending`` costs at the matrix's price; None without one."""
         return None if self._price == _FREE else self._price.usd(spending)
@@ -119,6 +127,10 @@ class TrainingMeter(RunMeter):
         self._ledger, self._allowance = Ledger(self._cell.parent), read_allowance(self._cell)
         if self._allowance is not None and "usd" in self._allowance.limits:
             check_priced(spec, self._terms.prices)
+
+    def count_affordable(self, spending: Spending) -> float:
+        """Return 0 under a limit, which the training's processes share with all cells."""
+        return 0.0 if self._allowance is not None and self._allowance.limits else math.inf
 
     def add(self, spending: Spending) -> None:
         """Count what a try has taken, in the run's file and in the ledger."""

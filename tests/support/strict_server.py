@@ -109,3 +109,40 @@ class StrictServer:
         self._http.shutdown()
         self._thread.join()
         self._http.server_close()
+
+
+class CrowdedServer(StrictServer):
+    """Counts its open requests. It refuses those above ``refuses_above``, and ``serves`` at once.
+
+    ``hold`` is called with the body of each request that is served.
+    """
+
+    def __init__(
+        self,
+        *,
+        refuses_above: int = 10**6,
+        serves: int = 10**6,
+        seconds: float = 0.0,
+        hold: Callable[[dict[str, Any]], object] = lambda body: None,
+        **options: Any,
+    ) -> None:
+        self.open = self.most_open = self.refusals = 0
+        self.on_refusal: Callable[[], object] = lambda: None
+        lock, serving = threading.Lock(), threading.Semaphore(serves)
+
+        def serve(body: dict[str, Any]) -> Refused | None:
+            with lock:
+                if self.open >= refuses_above:
+                    self.refusals += 1
+                    self.on_refusal()
+                    return Refused(error("Too many concurrent requests"), 429)
+                self.open += 1
+                self.most_open = max(self.most_open, self.open)
+            with serving:
+                hold(body)
+                time.sleep(seconds)
+            with lock:
+                self.open -= 1
+            return None
+
+        super().__init__(serve, **options)

@@ -66,6 +66,7 @@ from pz_agents.models.openai.replies import (
 )
 from pz_agents.models.openai.responses import (
     COMMENTARY,
+    GIVEN_UP,
     STATELESS,
     TOKEN_LIMITS,
     read_response,
@@ -83,6 +84,7 @@ from pz_agents.models.protocol import (
 )
 from pz_agents.models.records import Record, note_record
 from pz_agents.models.stop_texts import has_answer
+from pz_agents.models.throttle import MAX_LIMIT, Throttle, read_concurrency
 from pz_agents.models.transport import choose_transport
 from pz_agents.types import Ids, LogProbs
 
@@ -98,6 +100,7 @@ _NO_REASONING = ("reasoning_effort", "none")
 _OWN_FIELDS = frozenset({"model", "messages", "prompt", "stream", "n"})
 _NO_CHANGES = frozenset({"model", "messages", "seed", "stop", *TOKEN_LIMITS})
 """Fields that are not compared one by one. No protocol has a seed, and pz applies stops itself."""
+_THREAD_NAME = "pz-request"
 _RECORD = "pz_record"
 """The key under which a relayed request's record is logged with its fields."""
 
@@ -120,7 +123,7 @@ class ServerSettings(Settings):
     retries: int = pydantic.Field(8, ge=0, le=20)
     """Retries of a failed request, with growing pauses; 8 last over half a minute."""
     concurrency: int = pydantic.Field(16, ge=1)
-    """Requests under way at once."""
+    """Most open requests. Unless it is given, it starts there and adapts to the server."""
     log_probs: Literal["raw", "processed"] = "raw"
     """`processed` if the server's log-probs include the temperature (vLLM:
     `--logprobs-mode processed_logprobs`). Raw ones are kept only at temperatures 0 and 1."""
@@ -181,6 +184,8 @@ class OpenAIModel(ChatModel):
         meter: counts what the server bills; it may be replaced.
         api: ``chat`` or ``responses``, as in the settings.
         tells_ids: whether it has a tokenizer folder, and so exchanges token ids.
+        throttle: decides how many requests are open now.
+        concurrent_requests: the most that it ever allows.
 
     Raises:
         ConfigError: the package ``openai`` is not installed.
@@ -200,6 +205,12 @@ class OpenAIModel(ChatModel):
         self.api = settings.api
         self.tells_ids = folder is not None
         self._left_out = frozenset(name.strip() for name in settings.leave_out.split(","))
+        own_limit = settings.concurrency if "concurrency" in settings.model_fields_set else None
+        limit = min(filter(None, (own_limit, read_concurrency())), default=None)
+        self.throttle = Throttle(limit)
+        self.concurrent_requests = limit or MAX_LIMIT
+        # A request keeps its place here between its tries, so a rate limit lets no others in.
+        self._free_requests = threading.Semaphore(self.concurrent_requests)
         self._connection = Connection(
             name,
             url,
@@ -208,10 +219,9 @@ class OpenAIModel(ChatModel):
             timeout_retries=settings.retries if "retries" in settings.model_fields_set else 1,
             left_out=self._left_out,
             key_env=settings.key_env,
+            throttle=self.throttle,
         )
         self._lock = threading.Lock()
-        self.concurrent_requests = settings.concurrency
-        self._free_requests = threading.Semaphore(settings.concurrency)  # for all callers together
         self._context = ContextLength(
             name, settings.context, lambda: read_context(self._connection.card)
         )
@@ -288,7 +298,7 @@ class OpenAIModel(ChatModel):
             if len(requests) == 1 and threading.current_thread() is not threading.main_thread():
                 completions = [complete_in_turn(requests[0])]
             else:
-                with ThreadPoolExecutor(threads) as pool:
+                with ThreadPoolExecutor(threads, _THREAD_NAME) as pool:
                     completions = list(pool.map(complete_in_turn, requests))
         for request, completion in zip(requests, completions, strict=True):
             note_record(self.name, request.seed, completion.record)
@@ -347,7 +357,7 @@ class OpenAIModel(ChatModel):
         if len(prefix_ids) == 0:
             raise ModelError("score() needs a prefix of at least 1 token; got none")
         prompts = [np.concatenate([prefix_ids, candidate]).tolist() for candidate in candidates]
-        with ThreadPoolExecutor(self._settings.concurrency) as pool:
+        with let_others_run(), ThreadPoolExecutor(self.concurrent_requests, _THREAD_NAME) as pool:
             scored = list(pool.map(self._prompt_log_probs, prompts))
         return [log_probs[len(prefix_ids) :] for log_probs in scored]
 
@@ -526,10 +536,13 @@ class OpenAIModel(ChatModel):
                 return answered
 
     def _check_reply(self, choice: Choice, record: Record) -> None:
-        """Raise a ``ModelError`` for a withheld reply; warn of one that the model has spoilt."""
+        """Raise a ``ModelError`` for a reply that the service spoilt; warn if the model did."""
         if reason := describe_withheld(choice):
             record.add_reply("filtered", "")
             raise FilteredError(f"{self.name}: {reason}")
+        if reason := choice.get(GIVEN_UP):
+            advice = ". Try a lower ?reasoning_effort" if "reasoning" in reason else ""
+            raise ModelError(f"{self.name}: the service gave up on a reply (`{reason}`){advice}")
         if refusal := choice["message"].get("refusal"):
             self._warn_once("the model `%s` refused, which counts as its move: %.200s", refusal)
         if "malformed" in str(choice.get("finish_reason")).lower():

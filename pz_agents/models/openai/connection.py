@@ -3,6 +3,7 @@
 A failure that may pass is repeated, and a rate limit is waited for; neither changes any request.
 After a wrong request, an adaptable field is sent in another way. That becomes one of the ``Habits``
 only once the changed request is answered. Every try passes the meter and the request's record.
+Every try waits for room in the ``Throttle``, which learns from its end.
 A refusal that would end the run is tested first: see ``access.py``.
 """
 
@@ -37,6 +38,7 @@ from pz_agents.models.openai.refusals import (
 from pz_agents.models.openai.replies import first_choice, is_aborted, objects_in, read_usage
 from pz_agents.models.openai.responses import read_token_limit
 from pz_agents.models.records import Record
+from pz_agents.models.throttle import OVERLOADED, Throttle, Ticket
 from pz_envs.errors import require
 from pz_envs.platforms import raise_open_file_limit
 
@@ -51,6 +53,8 @@ _ACCESS_SECONDS = 1.5
 """How long other refusals of a key that has been answered are repeated: twice."""
 _LEAST_TIMEOUT, _USUAL_TIMEOUT, _LONGEST_TIMEOUT = 120.0, 600.0, 3600.0
 _SECONDS_PER_TOKEN = 0.125
+_COST_MARGIN = 2
+"""Open requests may cost so many times the largest one so far, since prompts grow."""
 _MOST_LISTINGS, _MOST_PAGES = 3, 50
 _NOT_RECORDED = ("model", "messages", "input", "instructions", "prompt", "tools")
 
@@ -93,6 +97,7 @@ class Connection:
         timeout_retries: int,
         left_out: frozenset[str],
         key_env: str,
+        throttle: Throttle,
     ) -> None:
         if key_env != USUAL_KEY and not os.environ.get(key_env):
             raise ModelError(f"key_env={key_env}: that environment variable is not set")
@@ -106,6 +111,8 @@ class Connection:
             max_retries=0,  # `send` repeats, for it knows which refusals to wait for
         )
         self._habits = Habits(left_out=left_out)
+        self._throttle = throttle
+        self._largest = Spending()  # the most tokens that a request had, or was allowed
         self._told: set[str] = set()
         self._cuts, self._access = CutWatch(), Access()
         self._lock = threading.Lock()
@@ -249,8 +256,33 @@ class Connection:
         self, route: str, body: Mapping[str, Any], meter: Meter, record: Record, tries: _Tries
     ) -> tuple[Any, int, Refusal | None]:
         """Send ``body`` once; return the answer, its status, and the refusal that it stands for."""
+        with self._throttle.request() as ticket:
+            answer, status, refusal = self._post(route, body, meter, record, tries, ticket)
+            ticket.is_overloaded = status in OVERLOADED
+            if refusal is None:
+                ticket.latency = time.monotonic() - ticket.sent
+            self._update_affordable(meter, record, read_token_limit(body))
+        return answer, status, refusal
+
+    def _update_affordable(self, meter: Meter, record: Record, token_limit: int | None) -> None:
+        """Let no more requests be open than the payer's limit has room for."""
+        largest = self._largest = Spending(
+            max(self._largest.prompt_tokens, record.sent_tokens, record.read_tokens),
+            max(self._largest.sampled_tokens, token_limit or 0, record.sampled_tokens),
+        )
+        self._throttle.affordable = meter.count_affordable(largest) / _COST_MARGIN
+
+    def _post(
+        self,
+        route: str,
+        body: Mapping[str, Any],
+        meter: Meter,
+        record: Record,
+        tries: _Tries,
+        ticket: Ticket,
+    ) -> tuple[Any, int, Refusal | None]:
         limit = read_token_limit(body)
-        timeout = self._timeout or _choose_timeout(limit)
+        timeout = ticket.timeout = self._timeout or _choose_timeout(limit)
         meter.admit()
         record.route, record.tries = route, record.tries + 1
         record.fields = {name: value for name, value in body.items() if name not in _NOT_RECORDED}
@@ -261,6 +293,7 @@ class Connection:
         except self._openai.APIStatusError as error:
             return None, error.status_code, parse_refusal(error.response)
         except self._openai.APIConnectionError as error:
+            ticket.is_overloaded = True
             if type(error.__cause__).__name__ == "ReadTimeout":  # the server has got it
                 bill(meter, record, Spending(record.sent_tokens, limit or 0, requests=1))
                 tries.timeouts += 1

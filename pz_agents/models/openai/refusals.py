@@ -85,13 +85,21 @@ _OVER_QUOTA = re.compile(r"request (?:is )?too large|must be reduced", re.IGNORE
 _LIMIT_REACHED = re.compile(
     r"(?:max_\w*tokens|output limit)\b[^.]{0,60}\b(?:was|were|been) (?:reached|hit|exhausted)", re.I
 )
-_MODERATED = re.compile(r"flagged|moderation|content[ _](?:management )?(?:policy|filter)", re.I)
+_MODERATED = re.compile(
+    r"flagged|moderation|content[ _](?:management )?(?:policy|filter)|policy_violation"
+    r"|\b(?:bio|cyber)_policy",
+    re.IGNORECASE,
+)
 _AGAIN = re.compile(
     r"(?:try again|retry|reset\w*)\D{0,20}?((?:\d+(?:\.\d+)?\s*(?:ms|d|h|m|s)[a-z]*\s*)+)", re.I
 )
 _ECHOES = ("input", "body", "request")
 _SPAN = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|d|h|m|s)", re.IGNORECASE)
-_STATUSES = {"rate_limit": 429, "insufficient_quota": 429, "invalid_": 400, "context_length": 400}
+_STATUSES = {
+    **dict.fromkeys(("rate_limit", "insufficient_quota"), 429),
+    **dict.fromkeys(("invalid_", "context_length", "policy", "content_filter"), 400),
+    **dict.fromkeys(("image", "data_residency"), 400),
+}
 """The status that an error inside an answer stands for, by words in its code or its type."""
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 

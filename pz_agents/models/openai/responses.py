@@ -15,6 +15,8 @@ from pz_agents.models.openai.replies import objects_in, read_tool_calls
 
 OUTPUT_ITEMS = "output_items"
 COMMENTARY = "commentary"
+GIVEN_UP = "given_up"
+"""The key of a choice with the reason why it has no answer, unless that is the token limit."""
 STATELESS: Mapping[str, Any] = {"store": False, "include": ["reasoning.encrypted_content"]}
 """The fields with which reasoning can be sent back although the server keeps nothing."""
 
@@ -22,6 +24,7 @@ TOKEN_LIMITS = ("max_completion_tokens", "max_tokens", "max_output_tokens")
 """The names that the limit of a reply has in OpenAI's APIs."""
 
 _FEWEST_TOKENS = 16
+_USUAL_REASONS = (*TOKEN_LIMITS, "length", "content_filter")
 _USAGE = {
     "input_tokens": "prompt_tokens",
     "output_tokens": "completion_tokens",
@@ -113,6 +116,9 @@ def read_response(response: Any, stop: Any = None, limit: int | None = None) -> 
         finish = "content_filter" if reason == "content_filter" else "length"
     choice = {"index": 0, "message": message, "finish_reason": finish}
     choice |= {COMMENTARY: commentary} if commentary else {}
+    is_empty = not (message["content"] or "tool_calls" in message)
+    if is_empty and reason and reason not in _USUAL_REASONS and not is_full:
+        choice[GIVEN_UP] = str(reason)
     for text in map(str, filter(None, stop if isinstance(stop, list) else [stop])):
         if text in (message["content"] or "") and "tool_calls" not in message:
             message["content"] = message["content"].partition(text)[0]

@@ -197,6 +197,28 @@ def test_an_incomplete_response_is_cut_whatever_its_reason():
         assert ask(load_model(f"{server.spec}?api=responses")).finish == "length"
 
 
+def test_missed_deadline_is_not_blamed_on_the_token_limit():
+    details = {"reason": "reasoning_deadline_exceeded"}
+    answer = respond(status="incomplete", incomplete_details=details)
+    with StrictServer(lambda body: answer) as server, pytest.raises(ModelError, match="deadline"):
+        ask(load_model(f"{server.spec}?api=responses"))
+
+
+@pytest.mark.parametrize(
+    ("code", "failure"),
+    [
+        ("bio_policy", "filtered"),
+        ("misalignment_policy_violation", "filtered"),
+        ("data_residency_mismatch", "no_reply"),
+    ],
+)
+def test_policy_block_inside_an_answer_is_not_repeated(code, failure):
+    answer = respond(status="failed", error={"code": code, "message": "Blocked."})
+    with StrictServer(lambda body: answer) as server, pytest.raises(ModelError) as raised:
+        ask(load_model(f"{server.spec}?api=responses"))
+    assert (raised.value.failure, len(server.seen)) == (failure, 1)
+
+
 @pytest.mark.parametrize("counted", [1000, 100])
 def test_cached_tokens_are_read_whether_or_not_the_count_has_them(counted):
     usage = {"prompt_tokens": counted, "completion_tokens": 5, "cache_read_input_tokens": 900}
