@@ -11,15 +11,25 @@ import atexit
 import functools
 import os
 import threading
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 
+def start_task(answer: Awaitable[Any]) -> asyncio.Future[Any]:
+    """Put ``answer`` on this thread's loop. It runs while the thread is in ``wait_for``."""
+    return asyncio.ensure_future(answer, loop=_make_loop(os.getpid(), threading.get_ident()))
+
+
+async def gather(answers: Iterable[Awaitable[Any]]) -> list[Any]:
+    """Return the result or the error of each of ``answers``, which run side by side."""
+    return await asyncio.gather(*answers, return_exceptions=True)
+
+
 def wait_for(answer: Awaitable[Any]) -> Any:
     """Return the result of ``answer``. An interruption cancels it."""
-    loop = _make_loop(os.getpid(), threading.get_ident())
-    task = asyncio.ensure_future(answer, loop=loop)
+    task = start_task(answer)
+    loop = task.get_loop()
     if not _has_running_loop():
         try:
             return loop.run_until_complete(task)

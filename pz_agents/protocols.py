@@ -22,6 +22,8 @@ class Agent(Protocol):
         reset_options: options for ``env.reset`` (the expert uses ``{"expert": True}``).
         one_episode_at_a_time: True plays episodes one after another, as a Gymnasium loop does.
             It is the default of a function; one without a memory is faster with False.
+        concurrent_calls: True lets several threads call the agent at once, each with one turn. So
+            no episode waits for another's request. It is the default of an ``async`` function.
     """
 
     def act(self, turns: Sequence[Turn]) -> Sequence[Action | str]:

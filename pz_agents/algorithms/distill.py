@@ -72,6 +72,8 @@ class Options(grpo.ClipOptions):
 class Grader:
     """Lets the student play, and notes each of its turns as the teacher would read it."""
 
+    _interleaves, _wraps = True, "_student"
+
     def __init__(self, student: ZeroShot, teacher: LanguageModel) -> None:
         self._student, self._teacher = student, teacher
         self.needs_admissible_commands = student.needs_admissible_commands

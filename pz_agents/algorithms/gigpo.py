@@ -79,6 +79,8 @@ class Options(grpo.ClipOptions):
 class StateRecorder:
     """Plays as ``agent`` does and notes the state that each of its turns began in."""
 
+    _interleaves, _wraps = True, "_agent"
+
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self.needs_admissible_commands = getattr(agent, "needs_admissible_commands", False)

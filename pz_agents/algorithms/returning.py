@@ -128,6 +128,8 @@ class _ReturningContext(RolloutContext):
 class _Replayer:
     """Plays given commands as if ``agent`` had written them; ``routes`` has them by group."""
 
+    _interleaves, _wraps = True, "_agent"
+
     def __init__(self, agent: ZeroShot, routes: Mapping[str, Sequence[str]]) -> None:
         self._agent, self._routes = agent, routes
         self.needs_admissible_commands = agent.needs_admissible_commands

@@ -66,6 +66,7 @@ class Demonstrator:
     """
 
     reset_options: ClassVar[Mapping[str, object]] = {"expert": True}
+    _interleaves, _wraps = True, "_agent"
 
     def __init__(self, agent: ZeroShot, own_share: float = 0.0, label_own: bool = False) -> None:
         self._agent, self._own_share, self._label_own = agent, own_share, label_own

@@ -37,6 +37,8 @@ class HandRuleAgent(ZeroShot):
         template: as for ``ZeroShot``.
     """
 
+    _interleaves = True
+
     def __init__(
         self,
         model: LanguageModel,

@@ -43,6 +43,8 @@ class OwnExamples(ZeroShot):
         **options: of ``ZeroShot``.
     """
 
+    _interleaves = True
+
     def __init__(
         self,
         model: LanguageModel,

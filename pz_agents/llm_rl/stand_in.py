@@ -137,6 +137,8 @@ class CuedAgent:
     ``form`` is one of ``REPLY_FORMS``.
     """
 
+    _wraps = "_agent"
+
     def __init__(
         self,
         agent: Any,

@@ -35,6 +35,8 @@ class Recorder:
         expert: ask the environment's expert at each turn.
     """
 
+    _interleaves, _wraps = True, "_agent"
+
     def __init__(self, agent: ZeroShot, *, expert: bool) -> None:
         self.needs_admissible_commands = agent.needs_admissible_commands
         self.moments: dict[str, list[Moment]] = {}
@@ -98,6 +100,8 @@ class GuidedAgent(ZeroShot):
         plans: by the keys of the episodes.
         reset_options: those that the first attempts were played with.
     """
+
+    _interleaves = True
 
     def __init__(
         self,

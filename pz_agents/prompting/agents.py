@@ -111,6 +111,7 @@ class ZeroShot(CallableAgent):
     """
 
     needs_admissible_commands = True
+    _interleaves = _fits_context = _gets_speed_hint = True
     _on_action: Callable[[Action], None] | None = None
     _thinks = False
     _templated: TemplatedAgent | None = None
@@ -381,6 +382,8 @@ class BestOfN(ZeroShot):
     The others are those of ``ZeroShot``; ``temperature`` must be above 0.
     """
 
+    _interleaves = True
+
     def __init__(
         self,
         model: LanguageModel,
@@ -447,6 +450,8 @@ class SelfConsistency(BestOfN):
     arXiv 2203.11171.
     """
 
+    _interleaves = True
+
     def _choose(
         self, candidates: Sequence[Completion], turn: Turn
     ) -> tuple[Completion, Mapping[str, int]]:
@@ -503,6 +508,8 @@ class ReAct(ZeroShot):
 
     The others are those of ``ZeroShot``.
     """
+
+    _interleaves = True
 
     def __init__(
         self,
@@ -598,6 +605,8 @@ class FewShot(ZeroShot):
 
     The others are those of ``ZeroShot``.
     """
+
+    _interleaves = True
 
     def __init__(
         self,

@@ -12,6 +12,7 @@ from typing import Any
 from pz_agents._user_code import describe_error
 from pz_agents.errors import ModelError
 from pz_agents.models.protocol import Completion, LanguageModel, counted
+from pz_agents.models.throttle import MAX_LIMIT
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template
 from pz_agents.prompting.reflection import sample_reflections
@@ -70,6 +71,7 @@ class Reflexion(CallableAgent):
     """
 
     needs_admissible_commands = True
+    _interleaves, _wraps = True, "_player"
 
     def __init__(
         self,
@@ -110,7 +112,7 @@ class Reflexion(CallableAgent):
         make_env: MakeEnv,
         limits: Limits,
         seed: int,
-        concurrency: int,
+        concurrency: int | None,
         **options: Any,
     ) -> Iterator[Trajectory]:
         """Yield one trajectory a spec, of all its attempts; see ``run_episodes``.
@@ -119,7 +121,7 @@ class Reflexion(CallableAgent):
         round of attempts to its end.
         """
         waiting = iter(specs)
-        while batch := list(itertools.islice(waiting, concurrency)):
+        while batch := list(itertools.islice(waiting, concurrency or MAX_LIMIT)):
             tried: dict[str, list[Trajectory]] = {spec.key: [] for spec in batch}
             lessons: dict[str, list[_Lesson]] = {spec.key: [] for spec in batch}
             left = {spec.key: spec for spec in batch}
@@ -198,6 +200,8 @@ _Lesson = tuple[Ids, Completion]
 
 class _Retrier(ZeroShot):
     """Plays with what earlier attempts taught, by the episode's key; keeps each one's rules."""
+
+    _interleaves = True
 
     def __init__(self, model: LanguageModel, *settings: Any) -> None:
         super().__init__(model, *settings)

@@ -70,6 +70,7 @@ class TemplatedAgent(CallableAgent):
         DataError: a file that the templates quote cannot be downloaded.
     """
 
+    _interleaves = _fits_context = _gets_speed_hint = True
     _bare_commands = False
 
     def __init__(

@@ -8,9 +8,9 @@ so many environments, fewer are played at once. An episode that breaks is yielde
 counted; it never stops the others, until failures are so many that the run itself is broken. An
 environment that hangs is given up.
 
-An engine or a server joins requests into batches itself. With such a model pz's own agents are
-asked about each turn alone, so that no episode waits for another's reply (``_interleave``), and
-the live episodes are kept within the engine's prefix cache (``_cache_budget``).
+An engine or a server joins requests into batches itself. An agent that allows it is then asked
+about each turn alone, so that no episode waits for another's reply (``overlap.py``). The live
+episodes are kept within the engine's prefix cache (``_cache_budget``).
 """
 
 from __future__ import annotations
@@ -21,15 +21,16 @@ import math
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
-from pz_agents._interleave import Interleaver
+from pz_agents._interleave import Interleaver, let_others_run
 from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError, Failure, FailureBudgetError, RequestFailedError
+from pz_agents.models.throttle import FIRST_LIMIT, MAX_LIMIT, Throttle
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.rollout._cache_budget import CacheBudget
 from pz_agents.rollout.activity import count_episode, count_turn, note_reward
@@ -45,6 +46,8 @@ from pz_agents.rollout.episode import (
 )
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.rollout.global_random import GlobalRandomWatch
+from pz_agents.rollout.overlap import WaitWatch, call_throttled, find_overlap
+from pz_agents.rollout.overlap import plays_one_at_a_time as plays_one_at_a_time
 from pz_agents.rollout.request_log import add_requests, log_of, mark_cut, stop_of
 from pz_agents.rollout.turn_requests import TurnRequests
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
@@ -83,7 +86,7 @@ def run_episodes(
     make_env: MakeEnv,
     limits: Limits,
     seed: int,
-    concurrency: int = 16,
+    concurrency: int | None = 16,
     kept: KeptSlots | None = None,
     together: bool = False,
 ) -> Iterator[Trajectory]:
@@ -106,7 +109,8 @@ def run_episodes(
         limits: when an episode is cut short.
         seed: of the run; only the agent's randomness depends on it.
         concurrency: most episodes alive at once; fewer where an engine's cache holds fewer, and
-            one if ``agent.one_episode_at_a_time``.
+            one if ``agent.one_episode_at_a_time``. None: as many as keep the agent's API busy,
+            or 16 if it has none or its turns cannot overlap.
         kept: environments of earlier calls with the same ``make_env``; they stay open for the next.
         together: ask the agent only when every live episode waits for it; then batches do not
             depend on the clock.
@@ -118,12 +122,16 @@ def run_episodes(
         FailureBudgetError: 20 episodes more than ``concurrency`` failed in a row, or more than
             half of the last 256 did.
     """
-    if concurrency < 1:
+    if concurrency is not None and concurrency < 1:
         raise ConfigError(f"concurrency must be at least 1; got {concurrency}")
     if plays_one_at_a_time(agent):
         concurrency = 1
+    # With a limit of seconds, the wait for a crowded server would move the score.
+    if concurrency is None and (together or limits.seconds or not find_overlap(agent).adapts):
+        concurrency = FIRST_LIMIT
     if isinstance(agent, PlaysEpisodes):
-        yield from agent.play_episodes(
+        player: Any = agent  # one that adapts takes None too
+        yield from player.play_episodes(
             specs, make_env=make_env, limits=limits, seed=seed, concurrency=concurrency
         )
         return
@@ -132,14 +140,6 @@ def run_episodes(
         yield from rollout.run()
     finally:
         rollout.close()
-
-
-def plays_one_at_a_time(agent: Any) -> bool:
-    """Return whether an agent, or one in pz's recorders, must not get mixed episodes."""
-    if getattr(agent, "one_episode_at_a_time", False) is True:
-        return True
-    is_wrapper = type(agent).__module__.startswith("pz_agents.") and hasattr(agent, "_agent")
-    return is_wrapper and plays_one_at_a_time(agent._agent)
 
 
 @dataclass(slots=True)
@@ -168,20 +168,6 @@ class _Answered:
     fatal: BaseException | None = None
 
 
-def _find_model(agent: Any) -> tuple[Any, bool]:
-    """Return the agent's language model or None, and whether its turns may be interleaved.
-
-    Only pz's prompted agents and their recorders are known to keep each episode's state apart.
-    """
-    interleaves = True
-    while True:
-        module = type(agent).__module__
-        interleaves &= module.startswith(("pz_agents.prompting.", "pz_agents.algorithms."))
-        if hasattr(agent, "model") or not (interleaves and hasattr(agent, "_agent")):
-            return getattr(agent, "model", None), interleaves
-        agent = agent._agent
-
-
 @dataclass(eq=False)
 class _Rollout:
     """The state of one ``run_episodes``, whose arguments it has."""
@@ -191,7 +177,7 @@ class _Rollout:
     make_env: MakeEnv
     limits: Limits
     seed: int
-    concurrency: int
+    concurrency: int | None
     kept: KeptSlots | None
     together: bool
 
@@ -200,14 +186,18 @@ class _Rollout:
         # Asked once: checking a protocol takes longer than many an environment's step.
         self._tell_end = self.agent.end if isinstance(self.agent, EndsEpisodes) else None
         slots = self.kept or KeptSlots()
-        self._outbox: SimpleQueue[Any] = slots.outbox  # of Finished and _Answered
+        self._outbox: SimpleQueue[Any] = slots.outbox  # of Finished, _Answered and None
         self._idle = slots.idle
-        model, interleaves = _find_model(self.agent)
-        self._requests = TurnRequests(self.agent, model, is_built_in=interleaves)
-        self._cache = CacheBudget(None if self.together else model)
-        self._most_asked = getattr(model, "concurrent_requests", 0)
-        interleaves = interleaves and self._most_asked > 0 and not self.together
-        self._threads = Interleaver() if interleaves else None
+        self._overlap = overlap = find_overlap(self.agent)
+        self._requests = TurnRequests(self.agent, overlap.model, fits_context=overlap.fits_context)
+        self._cache = CacheBudget(None if self.together else overlap.model)
+        self._threads: Interleaver | None = None
+        if overlap.in_threads and not self.together:
+            self._threads = Interleaver(partial(self._outbox.put, None))
+        self._throttle: Throttle = getattr(overlap.model, "throttle", None) or Throttle(
+            getattr(overlap.model, "concurrent_requests", self.concurrency)
+        )
+        self._waits = WaitWatch() if overlap.gets_hint and not self.together else None
         self._asked: set[LiveEpisode] = set()  # whose turns are in those threads
         self._live: dict[EnvSlot, LiveEpisode] = {}
         self._keys: set[str] = set()
@@ -217,8 +207,16 @@ class _Rollout:
         self._agent_seconds: float | None = None
         self._suspended = 0.0
         # Quick failures may outrun the successes that are still under way.
-        self._budget = FailureBudget(_IN_A_ROW + self.concurrency)
+        self._budget = FailureBudget(_IN_A_ROW + self._room)
+        self._first_room = self._room
         self._random = GlobalRandomWatch()
+        # A user's code in other threads may draw from the global generators at any time.
+        self._watches_random = self._threads is None or overlap.fits_context
+
+    @property
+    def _room(self) -> int:
+        """How many episodes may be alive. Spare ones are ready when the throttle allows more."""
+        return self.concurrency or min(2 * max(self._throttle.limit, FIRST_LIMIT), MAX_LIMIT)
 
     def run(self) -> Iterator[Trajectory]:
         while self._fill():
@@ -227,6 +225,8 @@ class _Rollout:
                     yield from self._hand_over(self._receive_answer(finished))
                 else:
                     yield from self._hand_over(self._receive(finished))
+            if self._threads is not None:
+                self._threads.run_jobs()
             yield from self._hand_over(self._abandon_overdue())
             self._fill()  # an episode that takes a free place belongs in the coming batch
             if self._ready() and self._wait_until() <= self._now():
@@ -264,7 +264,7 @@ class _Rollout:
     def _fill(self) -> bool:
         """Start episodes while there is room; returns whether any is alive."""
         self._cache.update(self._live.values(), self._now())
-        while len(self._live) < self.concurrency and self._cache.has_room(self._live.values()):
+        while len(self._live) < self._room and self._cache.has_room(self._live.values()):
             with self._random.paused():
                 spec = next(self.specs, None)
             if spec is None:
@@ -272,11 +272,13 @@ class _Rollout:
             if spec.key in self._keys:
                 raise ConfigError(f"two episodes have the key {spec.key!r}; keys must be unique")
             self._keys.add(spec.key)
-            self._random.add(spec.env_id, is_alone=not self._live)
+            if self._watches_random:
+                self._random.add(spec.env_id, is_alone=not self._live)
             slot = self._take_slot(spec.env_id)
             now = self._now()
             self._live[slot] = LiveEpisode(next(self._order), spec, slot, began=now, asked=now)
             slot.begin(spec.env_id, spec.env_seed, self._options, spec.resume)
+        self._budget.allow_more(len(self._live) - self._first_room)
         return bool(self._live)
 
     def _take_slot(self, env_id: str) -> EnvSlot:
@@ -308,7 +310,11 @@ class _Rollout:
         ready = [
             live for live in waiting if not (live in self._asked or live in self._cache.paused)
         ]
-        return ready if self._threads is None else ready[: self._most_asked - len(self._asked)]
+        # Tools and programs do other work between their requests, which the model throttles itself.
+        does_more = hasattr(self._overlap.model, "throttle") and not self._overlap.fits_context
+        if self._threads is None or does_more:
+            return ready
+        return ready[: max(self._throttle.limit - len(self._asked), 0)]
 
     def _overdue_at(self, live: LiveEpisode) -> float:
         seconds = self.limits.seconds
@@ -336,14 +342,24 @@ class _Rollout:
 
     def _collect(self) -> list[Finished | _Answered]:
         """Return what has finished, in the order of the specs, after at most one wait."""
-        finished: list[Finished | _Answered] = []
-        wait = self._wait_until() - self._now()
-        with suppress(Empty), self._threads.owner_waits() if self._threads else nullcontext():
-            finished.append(self._outbox.get(block=wait > 0, timeout=max(wait, _SHORTEST_WAIT)))
-            while True:
-                finished.append(self._outbox.get_nowait())
-        known = [item for item in finished if item.slot in self._live]
+        until = self._wait_until()
+        if self._threads is None:
+            finished = self._drain(until)
+        else:
+            with self._threads.owner_waits():
+                self._threads.run_tasks(lambda: not self._outbox.empty(), until - self._now())
+                finished = self._drain(until)
+        known = [item for item in finished if item is not None and item.slot in self._live]
         return sorted(known, key=lambda item: self._live[item.slot].order)
+
+    def _drain(self, until: float) -> list[Finished | _Answered | None]:
+        """Return all that is in the outbox; the first item is waited for ``until`` then."""
+        items, wait = [], until - self._now()
+        with suppress(Empty):
+            items.append(self._outbox.get(block=wait > 0, timeout=max(wait, _SHORTEST_WAIT)))
+            while True:
+                items.append(self._outbox.get_nowait())
+        return items
 
     def _abandon_overdue(self) -> list[Trajectory]:
         now = self._now()
@@ -409,7 +425,7 @@ class _Rollout:
     def _ask(self) -> list[Trajectory]:
         """Ask the agent about every ready turn; returns the episodes that this ends."""
         ready = sorted(self._ready(), key=lambda live: live.order)
-        began = time.monotonic()
+        began, cpu_began = time.monotonic(), time.process_time()
         with self._random.paused():
             ended = self._tell_starts([live for live in ready if not live.told])
         ready = [live for live in ready if live.slot in self._live]
@@ -422,6 +438,8 @@ class _Rollout:
         with self._random.paused():
             answers = _batched(self._requests.act, turns)
         self._agent_seconds = time.monotonic() - began
+        if self._waits is not None:
+            self._waits.add(self._agent_seconds, time.process_time() - cpu_began)
         for live, answer in zip(ready, answers, strict=True):
             ended += self._play(live, answer)
         return ended
@@ -429,10 +447,19 @@ class _Rollout:
     def _ask_alone(self, slot: EnvSlot, turn: Turn) -> None:
         """Ask the agent about one turn, in a thread of the interleaver."""
         try:
-            answered = _Answered(slot, _batched(self._requests.act, [turn])[0])
+            answered = _Answered(slot, _batched(self._act_in_thread, [turn])[0])
         except (Exception, SystemExit, KeyboardInterrupt) as error:  # the loop's thread raises it
             answered = _Answered(slot, fatal=error)
         self._outbox.put(answered)
+
+    def _act_in_thread(self, turns: Sequence[Turn]) -> Sequence[Any]:
+        act = partial(self._requests.act, turns)
+        if not self._overlap.in_parallel:
+            return act()
+        if self._overlap.model is None:
+            return call_throttled(act, self._throttle)
+        with let_others_run():
+            return act()
 
     def _receive_answer(self, answered: _Answered) -> list[Trajectory]:
         live = self._live[answered.slot]
@@ -613,7 +640,12 @@ class FailureBudget:
     def __init__(self, in_a_row: int = _IN_A_ROW, advice: str = "") -> None:
         self._advice = advice
         self._recent: deque[bool] = deque(maxlen=_WINDOW)
-        self._streak: deque[str] = deque(maxlen=in_a_row)
+        self._streak: list[str] = []
+        self._in_a_row, self._more = in_a_row, 0
+
+    def allow_more(self, count: int) -> None:
+        """Allow ``count`` more failures, since so many more episodes were under way at once."""
+        self._more = max(self._more, count)
 
     def add(self, played: Iterable[Trajectory]) -> None:
         """Count a batch.
@@ -638,11 +670,11 @@ class FailureBudget:
 
     def check(self) -> None:
         """Raise FailureBudgetError when what was counted means that the run is broken."""
-        half = len(self._recent) == _WINDOW and 2 * sum(self._recent) > _WINDOW
-        if half or len(self._streak) == self._streak.maxlen:
+        half = len(self._recent) == _WINDOW and 2 * sum(self._recent) > _WINDOW + self._more
+        if half or len(self._streak) >= self._in_a_row + self._more:
             what = f"more than half of the last {_WINDOW} episodes" if half else ""
             what = what or f"{len(self._streak)} episodes in a row"
-            last = "\n  ".join(list(self._streak)[-_SHOWN_FAILURES:])
+            last = "\n  ".join(self._streak[-_SHOWN_FAILURES:])
             raise FailureBudgetError(
                 f"{what} failed, so the run is broken. The last were:\n  {last}{self._advice}"
             )

@@ -15,6 +15,7 @@ from pz_agents._legacy.failures import read_failure
 from pz_agents.errors import AgentError, Failure, ModelError
 from pz_agents.models.records import Noted, collect_records
 from pz_agents.rollout.failures import find_request_error
+from pz_agents.rollout.overlap import find_policy
 from pz_agents.rollout.request_log import REQUEST_LOG, add_requests
 from pz_agents.types import Action, Turn
 
@@ -23,22 +24,20 @@ class TurnRequests:
     """Calls ``agent.act``. ``model`` is its policy, if it shows one.
 
     Args:
-        is_built_in: the agent writes each prompt for the context that its model has then. So it is
-            asked again if a server's refusal shows that the context is shorter.
+        fits_context: the agent writes each prompt for the context that its model has then, and
+            starts no threads. It is asked again if a refusal shows that the context is shorter.
     """
 
-    def __init__(self, agent: Any, model: Any, *, is_built_in: bool) -> None:
-        self._agent, self._is_built_in = agent, is_built_in
-        self._fit = getattr(model, "fit_context", None) if is_built_in else None
-        models = (model, *getattr(agent, "__dict__", {}).values())
-        policy = next((item for item in models if hasattr(type(item), "generate")), None)
-        self._policy = getattr(policy, "name", None)
+    def __init__(self, agent: Any, model: Any, *, fits_context: bool) -> None:
+        self._agent, self._fits_context = agent, fits_context
+        self._fit = getattr(model, "fit_context", None) if fits_context else None
+        self._policy = getattr(find_policy(agent, model), "name", None)
         self._noted: dict[str, list[Noted]] = {}
 
     def act(self, turns: Sequence[Turn]) -> Sequence[Any]:
         """Return what the agent answers. Several threads may call this, each for its own turns."""
         act = partial(self._agent.act, turns)
-        with collect_records(from_threads=not self._is_built_in) as noted:
+        with collect_records(from_threads=not self._fits_context) as noted:
             try:
                 return list(self._fit(act) if self._fit and len(turns) == 1 else act())
             except Exception:

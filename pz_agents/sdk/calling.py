@@ -60,6 +60,7 @@ class CallableAgent:
     """A base that makes an agent a function. Its subclass has ``act``."""
 
     _max_open_episodes = _MAX_OPEN
+    _gets_speed_hint = False
 
     def __call__(self, *arguments: Any, **named: Any) -> Any:
         """Return the text for ``env.step``, given the newest ``observation`` and ``info``.

@@ -29,6 +29,7 @@ import numpy as np
 
 from pz_agents._user_code import is_pz_module
 from pz_agents.protocols import EndsEpisodes, PlaysEpisodes, StartsEpisodes
+from pz_agents.rollout.overlap import allows_concurrent_calls, declares_interleaving
 from pz_agents.sdk import calling
 from pz_agents.sdk.agent_state import (
     State,
@@ -39,6 +40,7 @@ from pz_agents.sdk.agent_state import (
 )
 from pz_agents.sdk.dry_run import Finish, dry_run, give_up
 from pz_agents.sdk.frozen import FrozenAgent
+from pz_agents.sdk.loading import is_async_agent
 from pz_agents.sdk.sharing import SHARED, SharingWatch
 from pz_agents.types import Episode, Trajectory, Turn
 
@@ -85,10 +87,17 @@ class _Call(NamedTuple):
 
 
 class ChangeWatch:
-    """Plays as ``agent`` does, whose language model is ``model``, and records its first calls."""
+    """Plays as ``agent`` does, whose language model is ``model``, and records its first calls.
+
+    Of an agent whose calls may overlap, only the episodes of its first call are recorded.
+    """
+
+    _interleaves, _wraps = True, "watched"
 
     def __init__(self, agent: Any, model: Any) -> None:
         self.watched, self._model = agent, model
+        self._may_overlap = allows_concurrent_calls(agent)
+        self._first_keys: dict[str, set[str]] = {}
         self._calls: list[_Call] = []
         self._replies: dict[object, list[Any]] = {}
         self._seconds, self._is_recording = 0.0, True
@@ -102,12 +111,18 @@ class ChangeWatch:
 
     def start(self, episodes: Sequence[Episode]) -> None:
         """Tell the agent, if it wants to know."""
-        if isinstance(self.watched, StartsEpisodes):
+        if not isinstance(self.watched, StartsEpisodes):
+            return
+        if self._is_followed("start", episodes):
             self._record(self.watched.start, episodes, acts=False)
+        else:
+            self.watched.start(episodes)
 
     def act(self, turns: Sequence[Turn]) -> Any:
         """Return the agent's actions."""
-        return self._record(self.watched.act, turns, acts=True)
+        if self._is_followed("act", [turn.episode for turn in turns]):
+            return self._record(self.watched.act, turns, acts=True)
+        return self.watched.act(turns)
 
     def end(self, trajectory: Trajectory) -> None:
         """Tell the agent, if it wants to know."""
@@ -130,6 +145,10 @@ class ChangeWatch:
             if _SAME in differences or len(differences) > 1:
                 return ""
         return CHANGED
+
+    def _is_followed(self, method: str, episodes: Sequence[Episode]) -> bool:
+        keys = {episode.key for episode in episodes}
+        return not self._may_overlap or keys <= self._first_keys.setdefault(method, keys)
 
     def _record(self, method: Callable[..., Any], items: Sequence[Any], *, acts: bool) -> Any:
         if not self._is_recording:
@@ -235,6 +254,9 @@ def watch_changes(agent: Any, model: Any) -> Any:
     if isinstance(agent, FrozenAgent):
         SharingWatch(agent)
     if is_pz_module(find_code(agent).__module__ or "") or isinstance(agent, PlaysEpisodes):
+        return agent
+    # The first runs no code of the user's, and the second's requests cannot be replayed.
+    if declares_interleaving(agent) or is_async_agent(agent):
         return agent
     try:
         return ChangeWatch(agent, model)

@@ -90,6 +90,8 @@ def _play(
 class _Observer:
     """An agent that plays another one; ``broken`` is the first rule that this one breaks."""
 
+    _wraps = "_agent"
+
     def __init__(self, agent: Agent, *, reverse: bool) -> None:
         self._agent = agent
         self._reverse = reverse

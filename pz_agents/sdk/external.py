@@ -24,6 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import IO, Any, ClassVar
 
+from pz_agents._interleave import let_others_run
 from pz_agents.errors import AgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PREFIX, command_words
@@ -73,6 +74,7 @@ class ExternalAgent(CallableAgent):
     """
 
     needs_admissible_commands: ClassVar[bool] = True
+    _interleaves = _starts_processes = True
 
     def __init__(
         self,
@@ -104,7 +106,9 @@ class ExternalAgent(CallableAgent):
         """
         for turn in turns:
             self._program(turn).tell(turn)
-        self.proxy.wait([self._program(turn).recording for turn in turns], self._turn_seconds)
+        recordings = [self._program(turn).recording for turn in turns]
+        with let_others_run():
+            self.proxy.wait(recordings, self._turn_seconds)
         failures: list[AgentError] = []
         actions: list[Action] = []
         for turn in turns:

@@ -22,6 +22,7 @@ from pz_agents.errors import WrongAgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.rollout.overlap import declares_interleaving
 from pz_agents.sdk.agent_state import match_own_modules, seed_global_generators
 from pz_agents.sdk.arguments import list_parameters
 from pz_agents.sdk.calling import CallableAgent
@@ -121,11 +122,17 @@ def _list_layers(item: Any, is_own: Callable[[str], bool], depth: int) -> Iterat
 class FrozenAgent(CallableAgent):
     """Plays each episode with a copy of its own. A ``SharingWatch`` sets itself as ``watch``."""
 
+    one_episode_at_a_time = False
+    _interleaves, _schedules, _wraps = True, True, "_blank"
+
     def __init__(self, learner: Learner, state: Path, training: bool) -> None:
         self.model, self.learner, self.state = learner.model, learner, state
         self.watch: Any = None
         self._restore = partial(learner.restore, state, training=training)
         self._scheduler = learner.batched_model and learner.batched_model.scheduler
+        self._blank = learner.blank
+        if self._scheduler is not None:
+            self._scheduler.may_start_threads = not declares_interleaving(learner.blank)
         self._copies: dict[str, tuple[Any, contextlib.ExitStack]] = {}
         for name in ("needs_admissible_commands", "reset_options"):
             if hasattr(learner.blank, name):

@@ -19,6 +19,7 @@ from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
+from pz_agents._interleave import await_in_owner
 from pz_agents._legacy.names import CURRENT_MODULES
 from pz_agents._legacy.run_names import follow_run_name
 from pz_agents._user_code import describe_error, is_pz_object
@@ -71,6 +72,13 @@ _TRAINED = "pz_agents.evaluation.trained"
 
 _LEARNER = "pz_agents.sdk.frozen:Learner"
 """What freezes an agent that learns. It builds on this module too."""
+
+_FUNCTION_ATTRIBUTES = (
+    "needs_admissible_commands",
+    "reset_options",
+    "one_episode_at_a_time",
+    "concurrent_calls",
+)
 
 _VERBS = ("look", "inventory", "wait", "north", "south", "east", "west", "up", "down")
 
@@ -160,7 +168,8 @@ def construct_agent(
     else:
         agent = target
     if not hasattr(agent, "act") and callable(agent) and _is_plain(agent):
-        agent = _FunctionAgent(agent)
+        has_model = _is_factory(target) and "model" in list_parameters(target)
+        agent = _FunctionAgent(agent, model if has_model else None)
     _check_act(spec, agent)
     _ask_for_commands(agent)
     return agent  # type: ignore[no-any-return]  # _check_act saw to it
@@ -291,26 +300,48 @@ class _FunctionAgent(CallableAgent):
     """A plain function as an agent; it may have the optional attributes of an ``Agent``.
 
     It is told nothing of episodes, so its memory, if it has one, holds one episode at a time.
+    One with ``concurrent_calls`` has none. ``model`` is what its factory was given.
     """
 
     one_episode_at_a_time = True
+    concurrent_calls = False
+    _gets_speed_hint = True
 
-    def __init__(self, function: AgentFunction) -> None:
+    def __init__(self, function: AgentFunction, model: LanguageModel | None = None) -> None:
         self._function = function
-        for holder in (getattr(function, "func", None), function):  # a partial has its function's
-            for name in ("needs_admissible_commands", "reset_options", "one_episode_at_a_time"):
-                if hasattr(holder, name):
-                    setattr(self, name, getattr(holder, name))
+        if _is_async(function):
+            self.concurrent_calls = True
+        holders = (getattr(function, "func", None), function)  # a partial has its function's
+        declared = {
+            name: getattr(holder, name)
+            for holder in holders
+            for name in _FUNCTION_ATTRIBUTES
+            if hasattr(holder, name)
+        }
+        vars(self).update(declared)
+        if self.concurrent_calls is True:
+            self.model = model
+            self.one_episode_at_a_time = declared.get("one_episode_at_a_time", False)
 
     def act(self, turns: Sequence[Turn]) -> list[Action | str]:
-        return [self._function(turn.observation, turn.info) for turn in turns]
+        replies = (self._function(turn.observation, turn.info) for turn in turns)
+        return [await_in_owner(reply) if inspect.isawaitable(reply) else reply for reply in replies]
+
+
+def is_async_agent(agent: Any) -> bool:
+    """Return whether ``load_agent`` has made the agent of an ``async`` function."""
+    return isinstance(agent, _FunctionAgent) and _is_async(agent._function)
+
+
+def _is_async(function: Any) -> bool:
+    return any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
 
 
 def wrap_function(function: AgentFunction) -> Agent:
     """Return a function ``(observation, info) -> reply`` as the agent that ``load_agent`` makes.
 
     Raises:
-        AgentError: it takes other arguments, or is asynchronous.
+        AgentError: it takes other arguments.
     """
     is_plain = callable(function) and not inspect.isclass(function) and _is_plain(function)
     agent: Any = _FunctionAgent(function) if is_plain else function
@@ -456,9 +487,11 @@ def _check_act(spec: str, agent: Any) -> None:
             f"{spec} gave {agent!r:.200}, which is no agent: an agent has act(turns) -> actions, "
             "or is a function (observation, info) -> reply"
         )
-    function = agent._function if isinstance(agent, _FunctionAgent) else act
-    if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
-        raise AgentError(f"{spec} is asynchronous; act must be a plain function")
+    if _is_async(act):
+        raise AgentError(
+            f"{spec}: act is asynchronous. Give an async function (observation, info), or a plain "
+            "act with the attribute concurrent_calls = True"
+        )
     required = len(_required(act))
     accepts = list_parameters(act)
     if required > 1 or (not accepts and inspect.ismethod(act)):

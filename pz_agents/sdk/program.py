@@ -19,6 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar
 
+from pz_agents._interleave import let_others_run
 from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PROGRAM, command_words
@@ -60,6 +61,7 @@ class ProgramAgent(CallableAgent):
     """
 
     needs_admissible_commands: ClassVar[bool] = True
+    _starts_processes = True
 
     def __init__(
         self,
@@ -90,11 +92,17 @@ class ProgramAgent(CallableAgent):
         self.proxy.sampling = Sampling(temperature, max_new_tokens)
         self._end = weakref.finalize(self, _close, self.proxy, self._launcher)
 
+    @property
+    def _interleaves(self) -> bool:
+        """Functions may share a client, which only a whole batch shows (``_find_shared``)."""
+        return isinstance(self._launcher, CommandLauncher)
+
     def act(self, turns: Sequence[Turn]) -> list[Any]:
         """Run the program for all turns at once; return each one's action, or its error."""
         with ExitStack() as stack:
             recordings = [self._start(turn, stack) for turn in turns]
-            self.proxy.wait(recordings, self._seconds)
+            with let_others_run():
+                self.proxy.wait(recordings, self._seconds)
             shared = self._find_shared(turns, recordings)
             return [
                 RequestFailedError(_SHARED_CLIENT)

@@ -7,7 +7,6 @@ each call of it is one turn of the game.
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import json
 import logging
@@ -15,9 +14,11 @@ from collections import deque
 from collections.abc import Awaitable, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
-from pz_agents._event_loop import wait_for
+from pz_agents._event_loop import gather
+from pz_agents._interleave import await_in_owner, call_in_owner
 from pz_agents.errors import AgentError, ModelError, WrongAgentError
 from pz_agents.models.chat.message import Message, ToolCall
 from pz_agents.models.protocol import (
@@ -104,6 +105,7 @@ class ToolAgent(CallableAgent):
     needs_admissible_commands = True
     notes_environments = False
     """Whether steps keep the environments' attributes; a run with a reward function sets it."""
+    _interleaves = _gets_speed_hint = True
 
     def __init__(
         self,
@@ -140,18 +142,8 @@ class ToolAgent(CallableAgent):
         running = dict(enumerate(map(self._take_turn, turns)))
         results: dict[int, Any] = dict.fromkeys(running)
         while results:
-            waits = {}
-            for number, result in results.items():
-                resume = running[number].throw if isinstance(result, Exception) else None
-                try:
-                    waits[number] = (resume or running[number].send)(result)
-                except StopIteration as end:
-                    outcomes[number] = end.value
-                except InfraError:
-                    raise
-                except Exception as error:  # foreign code: its fault is this episode's alone
-                    outcomes[number] = error
-            results = self._wait(waits)
+            # The user's tools stay in the thread that plays the episodes.
+            results = self._wait(call_in_owner(partial(_resume, running, results, outcomes)))
         return [outcomes[number] for number in running]
 
     def end(self, trajectory: Trajectory) -> None:
@@ -164,7 +156,8 @@ class ToolAgent(CallableAgent):
         """Return the result or the error of each coroutine and each request."""
         requests = {n: wait for n, wait in waits.items() if isinstance(wait, GenerateRequest)}
         coroutines = {n: wait for n, wait in waits.items() if n not in requests}
-        results = dict(zip(coroutines, wait_for(_gather(coroutines.values())), strict=True))
+        awaited = await_in_owner(gather(coroutines.values())) if coroutines else ()
+        results = dict(zip(coroutines, awaited, strict=True))
         batches = self._generate([[request] for request in requests.values()])
         for number, batch in zip(requests, batches, strict=True):
             results[number] = batch if isinstance(batch, Exception) else batch[0]
@@ -172,7 +165,7 @@ class ToolAgent(CallableAgent):
 
     def _generate(self, groups: Sequence[Sequence[GenerateRequest]]) -> Sequence[Any]:
         """Return each group's completions, or its error."""
-        if not (self._is_api and groups):
+        if not self._is_api or len(groups) < 2:
             return Batcher(self.model).generate_each(groups)
         # A batch with one failure would be asked again, and paid twice.
         with ThreadPoolExecutor(len(groups)) as pool:
@@ -264,6 +257,24 @@ class ToolAgent(CallableAgent):
         return True
 
 
+def _resume(
+    running: dict[int, _Waiting], results: dict[int, Any], outcomes: dict[int, Any]
+) -> dict[int, Any]:
+    """Send each turn its result, and return what it waits for next. An end goes to ``outcomes``."""
+    waits = {}
+    for number, result in results.items():
+        resume = running[number].throw if isinstance(result, Exception) else None
+        try:
+            waits[number] = (resume or running[number].send)(result)
+        except StopIteration as end:
+            outcomes[number] = end.value
+        except InfraError:
+            raise
+        except Exception as error:  # foreign code: its fault is this episode's alone
+            outcomes[number] = error
+    return waits
+
+
 def _run_tool(chat: _Chat) -> _Waiting:
     """Run the oldest open call and add its result; return the command if it is a game's move."""
     call = chat.calls[0]
@@ -281,10 +292,6 @@ def _resolve(result: Any) -> _Waiting:
     if not inspect.isawaitable(result):
         return result
     return (yield result)
-
-
-async def _gather(coroutines: Any) -> list[Any]:
-    return await asyncio.gather(*coroutines, return_exceptions=True)
 
 
 def _describe_turn(turn: Turn) -> str:

@@ -18,6 +18,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from pz_agents._interleave import keep_others_waiting
 from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.models.protocol import (
     Completion,
@@ -29,6 +30,7 @@ from pz_agents.models.protocol import (
 from pz_agents.models.remote import Batcher
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.rollout.overlap import declares_interleaving, list_wrapped
 from pz_agents.sdk.arguments import PLAY_SETTINGS, list_parameters, select_play_settings
 from pz_agents.sdk.loading import is_program, load_agent, load_object
 from pz_agents.sdk.recording import Sampling
@@ -109,9 +111,12 @@ def _foreign_threads() -> set[threading.Thread]:
 class RecordedAgent:
     """Plays as ``agent`` does, whose model is a ``_RecordingModel`` of ``model``."""
 
+    _interleaves, _schedules, _wraps = True, True, "_agent"
+
     def __init__(self, agent: Any, model: LanguageModel, scheduler: _Scheduler) -> None:
         self.model = model
         self._agent, self._scheduler = agent, scheduler
+        scheduler.may_start_threads = not declares_interleaving(list_wrapped(agent)[-1])
         for name in _CAPABILITIES:
             if hasattr(agent, name):
                 setattr(self, name, getattr(agent, name))
@@ -289,10 +294,13 @@ class _Scheduler:
         batcher: lets the agent's threads share the model.
         running: the strand that was advanced last; None outside ``run``.
         has_threads: the agent was made with a thread of its own, or has called its model from one.
+        may_start_threads: the agent runs code of the user's in its turns.
     """
 
     def __init__(self, model: LanguageModel) -> None:
         self.batcher = Batcher(model)
+        self._model = model
+        self.may_start_threads = True
         self.running: _Strand | None = None
         self.has_threads = False
 
@@ -305,18 +313,25 @@ class _Scheduler:
                 for strand, answer in zip(live, answers, strict=True):
                     self._advance(strand, answer)
                 live = [strand for strand in live if strand.requests is not None]
-                answers = self.batcher.generate_each([strand.requests or () for strand in live])
+                answers = self._generate([strand.requests or () for strand in live])
         finally:
             self.running = None
             for strand in live:
                 strand.advance(_Abandoned())
 
+    def _generate(self, groups: Sequence[Sequence[GenerateRequest]]) -> list[Any]:
+        """Return each group's completions, or its error."""
+        # Other turns run while this one waits for an engine, so it must not hold their batcher.
+        is_shared = not getattr(self._model, "concurrent_requests", 0)
+        return (self.batcher if is_shared else Batcher(self._model)).generate_each(groups)
+
     def _advance(self, strand: _Strand, answer: list[Completion] | Exception) -> None:
         self.running = strand
         before = _foreign_threads()
         strand.advance(answer)
-        has_started = bool(_foreign_threads() - before)
-        while (self.has_threads or has_started) and strand.requests is not None:
-            strand.advance(self.batcher.generate_each([strand.requests])[0])
+        has_started = self.may_start_threads and bool(_foreign_threads() - before)
+        with keep_others_waiting():
+            while (self.has_threads or has_started) and strand.requests is not None:
+                strand.advance(self.batcher.generate_each([strand.requests])[0])
         if isinstance(strand.outcome, InfraError | KeyboardInterrupt | SystemExit):
             raise strand.outcome

@@ -5,7 +5,6 @@ from functools import partial
 import pytest
 
 from pz_agents import load_agent, load_model, play_held_out
-from pz_agents.errors import AgentError
 from pz_agents.rollout import Limits
 from pz_agents.sdk import check_agent
 from pz_agents.sdk.trainee import load_trainee
@@ -86,7 +85,7 @@ def test_function_without_a_memory_gets_episodes_at_once():
     assert steps[:6] == [0] * 6
 
 
-def test_asynchronous_function_is_refused():
+def test_asynchronous_function_plays():
     async def function(observation, info):
         return "+"
 
@@ -95,8 +94,7 @@ def test_asynchronous_function_is_refused():
             return "+"
 
     for agent in (function, Callable()):
-        with pytest.raises(AgentError, match="asynchronous"):
-            list_errors(agent)
+        assert list_errors(agent) == []
 
 
 def test_held_out_play_has_the_games_turn_limit():

@@ -80,8 +80,11 @@ def model_factory(model, loud):
 def one_argument(observation):
     return "go"
 
-async def later(observation, info):
-    return "go"
+class Later:
+    async def act(self, turns):
+        return ["go"] * len(turns)
+
+later = Later()
 
 walker = Walker("up")
 '''
