@@ -21,7 +21,7 @@ import math
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -425,7 +425,7 @@ class _Rollout:
     def _ask(self) -> list[Trajectory]:
         """Ask the agent about every ready turn; returns the episodes that this ends."""
         ready = sorted(self._ready(), key=lambda live: live.order)
-        began, cpu_began = time.monotonic(), time.process_time()
+        began = time.monotonic()
         with self._random.paused():
             ended = self._tell_starts([live for live in ready if not live.told])
         ready = [live for live in ready if live.slot in self._live]
@@ -435,11 +435,9 @@ class _Rollout:
             for live, turn in zip(ready, turns, strict=True):
                 self._threads.start(partial(self._ask_alone, live.slot, turn))
             return ended
-        with self._random.paused():
+        with self._random.paused(), self._waits.measure() if self._waits else nullcontext():
             answers = _batched(self._requests.act, turns)
         self._agent_seconds = time.monotonic() - began
-        if self._waits is not None:
-            self._waits.add(self._agent_seconds, time.process_time() - cpu_began)
         for live, answer in zip(ready, answers, strict=True):
             ended += self._play(live, answer)
         return ended

@@ -14,9 +14,10 @@ user's agent lifts that with ``concurrent_calls = True``. pz's own classes have 
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -177,11 +178,14 @@ class WaitWatch:
         self._seconds = 0.0
         self._cpu_seconds = 0.0
 
-    def add(self, seconds: float, cpu_seconds: float) -> None:
-        """Count one call."""
+    @contextlib.contextmanager
+    def measure(self) -> Iterator[None]:
+        """Count the block as one call."""
+        began, cpu_began = time.monotonic(), time.process_time()
+        yield
         self._calls += 1
-        self._seconds += seconds
-        self._cpu_seconds += cpu_seconds
+        self._seconds += time.monotonic() - began
+        self._cpu_seconds += time.process_time() - cpu_began
         is_slow = self._seconds > max(_HINT_SECONDS, self._calls * _SLOW_CALL_SECONDS)
         if is_slow and self._cpu_seconds < self._seconds / 4:
             warn_once(SLOW_AGENT)
