@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Literal
 
 import pydantic
 
@@ -10,13 +11,16 @@ from pz_agents.config import Settings
 
 
 class Subset(Settings):
-    """A column with a part of another column's tasks."""
+    """A column from another column's episodes: a part of its tasks, or another metric."""
 
     heading: str = pydantic.Field(min_length=1)
     """Its heading, which `published` may use."""
 
-    tasks: str = pydantic.Field(min_length=1)
+    tasks: str = pydantic.Field(default="*", min_length=1)
     """A glob over the ids of its tasks."""
+
+    metric: Literal["success", "score_norm"] | None = None
+    """Show the success rate, or the mean score; None: what the whole column shows."""
 
 
 class TableLayout(Settings):

@@ -22,6 +22,7 @@ from pz_agents.training.configure.gpu_fit import (
     fits_vllm,
     make_room_for_reader,
     remove_layout,
+    shrink_to_gpus,
 )
 from pz_agents.training.configure.origins import DEFAULT, MACHINE
 from pz_agents.training.configure.presets import RECOMMENDED
@@ -45,10 +46,11 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
     """Return ``settings`` with one engine that shares the learner's GPU, where that can work.
 
     vLLM's build for GPUs must be installed, and engine and learner must fit the memory plan of
-    ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, none is added.
+    ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, none is added. A run
+    that has engines is fitted to the machine, as far as its settings allow.
     """
     if any(settings.origin_of(name) != DEFAULT for name in _PLACEMENT):
-        return cast(SomeSettings, make_room_for_reader(settings, machine))
+        return cast(SomeSettings, make_room_for_reader(shrink_to_gpus(settings, machine), machine))
     workload = find_workload(settings)
     # A prior of the user's may need the network in its own process.
     has_own_prior = ":" in getattr(getattr(settings, "language", None), "kind", "")

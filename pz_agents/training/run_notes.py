@@ -16,7 +16,7 @@ from typing import Any
 
 from pz_agents.rollout.request_log import policy_requests
 from pz_agents.training.metrics import read_metrics
-from pz_agents.types import Ids, Trajectory
+from pz_agents.types import Ids, Step, Trajectory
 from pz_envs.files import write_atomic
 
 WARNINGS = "warnings.jsonl"
@@ -155,7 +155,7 @@ class RolloutSample:
             "turns": [
                 {
                     "observation": _shorten(turn.observation),
-                    "reply": _shorten(turn.action or _last_reply(turn.notes)),
+                    **_describe_reply(turn),
                     **(
                         {"tool_calls": _shorten(" ".join(calls))}
                         if (calls := turn.notes.get("tool_calls"))
@@ -169,6 +169,13 @@ class RolloutSample:
             "turns_left_out": len(steps) - len(shown),
             "final_observation": _shorten(episode.final_observation),
         }
+
+
+def _describe_reply(turn: Step) -> dict[str, str]:
+    """Return a turn's reply, and its command where the agent has noted the whole reply."""
+    if isinstance(reply := turn.notes.get("reply"), str):
+        return {"reply": _shorten(reply), "command": _shorten(turn.action)}
+    return {"reply": _shorten(turn.action or _last_reply(turn.notes))}
 
 
 def _last_reply(notes: Mapping[str, Any]) -> str:

@@ -81,7 +81,7 @@ class RunSettings(Settings):
             *("eval_episodes", "eval_every", "eval_metrics", "early_stopping", "verdict_episodes"),
             *("runtime", "workers", "engines", "learner_ranks", "colocate_all", "resources"),
             *("worker_seconds", "weights", "total_num_nodes", "vllm_required", "engine_memory"),
-            *("auto_chosen", "preset_gpus", "offload", "gradient_checkpointing"),
+            *("auto_chosen", "preset_gpus", "offload", "gradient_checkpointing", "fit_gpus"),
         )
     )
     """Settings that a resumed run may change, because no weight depends on them."""
@@ -549,6 +549,10 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     workers: int = pydantic.Field(default=0, ge=0)
     """Processes that play episodes, at least one per engine; 0: the main process plays (on Ray, one
     actor)."""
+
+    fit_gpus: bool = False
+    """With `colocate_all`, take fewer engines and learner ranks where the machine has fewer GPUs,
+    and lower a preset's `engine_memory` until both fit. The update stays the same."""
 
     backend: Literal["pz", "trl"] = "pz"
     """What loads, shards and syncs the model: pz's own learner, or TRL with accelerate. With `trl`,

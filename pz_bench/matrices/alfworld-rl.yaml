@@ -1,4 +1,4 @@
-# Trains GRPO and GiGPO in ALFWorld by verl-agent's protocol, on eight GPUs of 80 GB.
+# Trains GRPO and GiGPO in ALFWorld by verl-agent's protocol, on two to eight GPUs of 80 GB.
 #   pz-bench run --matrix alfworld-rl                        the two baselines
 #   pz-bench run --matrix alfworld-rl -a ./mine.py:MINE      your algorithm, with the same settings
 #   pz-bench run --matrix alfworld-rl --model mini           two steps on a CPU, to try it
@@ -116,8 +116,8 @@ rows:
           {%- endif %}
 adjust:
   - {algorithm: templated, label: "untrained · {model}"}
-  - {model: "Qwen/*-1.5B*", train: {preset: 8x80gb-1.5b}}
-  - {model: "Qwen/*-7B*", train: {preset: 8x80gb-7b}}
+  - {model: "Qwen/*-1.5B*", train: {preset: 8x80gb-1.5b, fit_gpus: true}}
+  - {model: "Qwen/*-7B*", train: {preset: 8x80gb-7b, fit_gpus: true}}
   # The bundled model only shows that everything runs. It knows no tags, so it is paid for commands.
   - model: mini
     seeds: [0, 1]

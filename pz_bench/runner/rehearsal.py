@@ -11,6 +11,7 @@ from pz_agents.learner.memory import Machine
 from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal, describe_rehearsals
 from pz_agents.llm_rl.stand_in import ROLES
 from pz_agents.priorzero.rehearsal import PriorRehearser
+from pz_agents.training.configure.gpu_fit import shrink_to_gpus
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.estimates import estimate_step, sister_key
@@ -57,7 +58,7 @@ def describe_jobs(jobs: Sequence[Job]) -> str:
 def _rehearse(rehearser: PriorRehearser, job: Job, machine: Machine) -> Rehearsal:
     spec = job.spec
     if job.trains:
-        rehearsal = rehearser.run(training_settings(spec), machine)
+        rehearsal = rehearser.run(shrink_to_gpus(training_settings(spec), machine), machine)
         rehearsal = rehearsal.add(*_check_step(spec, rehearsal, machine))
     elif spec.protocol:
         note = "A protocol's prompts are not rehearsed; the plan estimates their tokens"

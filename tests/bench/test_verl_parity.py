@@ -75,7 +75,7 @@ def make_episode(number, episode, game):
 
 
 @pytest.mark.parametrize("algorithm", ["grpo", "gigpo"])
-@pytest.mark.parametrize("game", ["alfworld"])
+@pytest.mark.parametrize("game", ["alfworld", "webshop"])
 def test_advantages_equal_verl_agents(game, algorithm):
     batches = [batch for batch in GOLDEN["batches"] if batch["game"] == game]
     assert len(batches) == 3
@@ -99,7 +99,7 @@ class TableUpdater(PolicyUpdater):
         return self.reference_log_probs[batch.indices, : batch.mask.shape[1]]
 
 
-@pytest.mark.parametrize("update", GOLDEN["updates"][:1], ids=lambda update: update["game"])
+@pytest.mark.parametrize("update", GOLDEN["updates"], ids=lambda update: update["game"])
 def test_gradient_equals_verl_agents(update):
     # verl-agent's rows are the turns and its padding copies, in the order of its mini-batches.
     order = [row for minibatch in update["minibatches"] for part in minibatch for row in part]

@@ -18,6 +18,7 @@ from pz_agents.training.configure.default_rate import count_parameters
 from pz_agents.training.configure.origins import (
     ABSENT,
     DEFAULT,
+    MACHINE,
     Source,
     flatten_settings,
     merge_sources,
@@ -67,6 +68,29 @@ def spread_over_gpus(settings: Any) -> Any:
         if (plan := _plan(placed)) and plan.fits:
             fitting.append(((_fits(plan), plan.cached_share), placed))
     return max(fitting, key=lambda pair: pair[0])[1] if fitting else settings
+
+
+def shrink_to_gpus(settings: Any, machine: Machine | None) -> Any:
+    """Return a run that has `fit_gpus` with no more ranks and engines than ``machine`` has GPUs.
+
+    ``machine`` is this one if None. A cluster's GPUs are not known here, so its runs stay.
+    """
+    if not (getattr(settings, "fit_gpus", False) and settings.colocate_all):
+        return settings
+    machine = machine or Machine.here()
+    if not machine.gpus or settings.runtime.startswith("ray:"):
+        return settings
+    gpus = min(settings.engines, machine.gpus)
+    counts = {name: gpus for name in _COUNTS if getattr(settings, name) == settings.engines}
+    shrunk = settings.model_copy(update=counts, origin=settings.origin_of("engines"))
+    is_presets = settings.origin_of("engine_memory").name in layers()["hardware"]
+    if not (is_presets and machine.gpu_bytes):
+        return shrunk
+    for share in (settings.engine_memory, *_ENGINE_SHARES):
+        placed = shrunk.model_copy(update={"engine_memory": share}, origin=MACHINE)
+        if (plan := _plan(placed, machine)) and plan.fits:
+            return placed
+    return shrunk
 
 
 def make_room_for_reader(settings: Any, machine: Machine | None) -> Any:

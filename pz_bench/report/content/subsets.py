@@ -1,4 +1,4 @@
-"""Columns that have a part of another column's tasks, such as ALFWorld's task types.
+"""Columns that have a part of another column's tasks, or show another metric of them.
 
 They are scored from the same episodes, so nothing is played for them. They are in no rank or mean.
 """
@@ -38,6 +38,8 @@ def add_subsets(
                 display_name="",
                 subset_of=column.name,
             )
+            if layout.metric is not None:
+                subset = replace(subset, metric=layout.metric, returns=None)
             scored = [
                 (row.label, _score(cells, subset, whole))
                 for row in rows
