@@ -31,8 +31,9 @@ from pz_agents.prompting._prompt_templates import (
     render,
     turn_variables,
 )
+from pz_agents.prompting._resumed_turns import list_resumed_turns
 from pz_agents.sdk.calling import CallableAgent
-from pz_agents.types import Action, Trajectory, Turn
+from pz_agents.types import Action, Trajectory, Turn, shared_length
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import text_env
 
@@ -125,14 +126,30 @@ class TemplatedAgent(CallableAgent):
         """Forget the episode."""
         self._episodes.pop(trajectory.key, None)
 
+    def _begin(self, turn: Turn) -> _Episode:
+        """Return a new episode; a branch has the turns before it as its history."""
+        resumed = turn.episode.resumed_steps
+        episode = _Episode(resumed[0].observation if resumed else turn.observation)
+        for past, step in list_resumed_turns(turn):
+            variables = self._list_variables(past, episode)
+            message = self._templates.write(variables, episode.history)[-1]
+            said = self._templates.read(variables, message, step.notes.get("reply", step.action))
+            episode.history.append(said._replace(command=step.action))
+        return episode
+
+    def _list_variables(self, turn: Turn, episode: _Episode) -> dict[str, Any]:
+        variables = turn_variables(turn.index + 1, episode.opening, turn.observation, turn.info)
+        return variables | self._sources
+
     def _write_question(self, turn: Turn) -> _Question:
         if self._bare_commands and turn.episode.env is not None:
             text_env(turn.episode.env)._takes_bare_commands = True
         if turn.index == 0:  # an episode that was played before may have had this key
             self._episodes.pop(turn.episode.key, None)
-        episode = self._episodes.setdefault(turn.episode.key, _Episode(turn.observation))
-        variables = turn_variables(turn.index + 1, episode.opening, turn.observation, turn.info)
-        variables |= self._sources
+        if turn.episode.key not in self._episodes:
+            self._episodes[turn.episode.key] = self._begin(turn)
+        episode = self._episodes[turn.episode.key]
+        variables = self._list_variables(turn, episode)
         while True:
             messages = self._templates.write(variables, episode.history)
             ids = self.model.render(messages)
@@ -152,7 +169,7 @@ class TemplatedAgent(CallableAgent):
 
     def _read_reply(self, turn: Turn, question: _Question, completion: Completion) -> Action:
         exchange = self._templates.read(question.variables, question.message, completion.text)
-        self._episodes[turn.episode.key].history.append(exchange)
+        history = self._episodes[turn.episode.key].history
         notes: dict[str, Any] = {"thought": completion.thought} if completion.thought else {}
         if completion.text.strip() != exchange.command:
             notes["reply"] = completion.text
@@ -160,8 +177,24 @@ class TemplatedAgent(CallableAgent):
             notes["malformed"] = True
         ids = question.request.prompt_ids
         sample = training_sample(ids, completion, self._temperature)
-        notes = counted(notes, ids, completion) if sample is None else notes
+        if sample is None:
+            notes = counted(notes, ids, completion)
+        elif turn.index:
+            sample = replace(sample, observation_span=self._locate_observation(question, history))
+        history.append(exchange)
         return Action(exchange.command, sample, notes)
+
+    def _locate_observation(
+        self, question: _Question, history: Sequence[Exchange]
+    ) -> tuple[int, int] | None:
+        """Return the span in which the prompt differs from one with an empty observation."""
+        try:
+            messages = self._templates.write({**question.variables, "observation": ""}, history)
+        except ConfigError:  # the template needs a text
+            return None
+        ids, without = question.request.prompt_ids, self.model.render(messages)
+        start = shared_length(ids, without)
+        return start, len(ids) - shared_length(ids[start:][::-1], without[start:][::-1])
 
     def _warn_of_context(self) -> None:
         if not self._has_warned:

@@ -200,6 +200,8 @@ def _add_calls(action: Any, calls: _Calls, *, counts: bool = True) -> Any:
             if number != main or samples[main] is None:
                 notes = counted(notes, request.prompt_ids, completion)
     sample = samples.pop(main)
+    if sample is not None and matches:
+        sample = replace(sample, observation_span=action.sample.observation_span)
     return replace(action, sample=sample, notes=notes, other_samples=tuple(filter(None, samples)))
 
 
