@@ -289,11 +289,12 @@ def _suggest_native(problem: str) -> None:
 
 
 class _PastTurn(NamedTuple):
-    """A message, the ids of its reply with their end, and the reply's text."""
+    """A message, its reply as ids with their end and as text, and the message without its list."""
 
     message: str
     reply_ids: Ids
     reply: str
+    without_list: str | None = None
 
 
 class Conversation:
@@ -304,7 +305,8 @@ class Conversation:
     past turns than the template's ``history``, the conversation starts afresh: the system message,
     the newest half of the past turns that were allowed (fewer until it fits), the newest
     observation. A trajectory then has several training rows, and past replies in a fresh prompt are
-    context only. A message that does not fit even alone loses its middle, which the prompt says.
+    context only. Before a turn is dropped for lack of room, all past turns lose their lists of
+    commands. A message that does not fit even alone loses its middle, which the prompt says.
 
     If the template ``trims_past``, each prompt is rendered anew from text. A turn after a list or a
     thought then begins a new training row, with exactly the prompt that its reply was sampled from.
@@ -332,7 +334,7 @@ class Conversation:
         self._past: list[_PastTurn] = []  # those that the current ids hold
         self._ids: Ids = np.empty(0, np.int32)
         self._user = ""
-        self._user_without_list: str | None = None  # where later prompts show that instead
+        self._user_without_list: str | None = None  # where later prompts may show that instead
         self._unanswered: Turn | None = None
         self._guidance = ""
         self._before_guidance = 0  # how many of the past turns
@@ -360,7 +362,8 @@ class Conversation:
             observation = observation.rstrip() + template.correction.format(tag=reply_tag(turn))
         commands = turn.info.get("admissible_commands")
         self._user, self._user_without_list = user_text(template, observation, commands), None
-        if template.trims_past and commands:
+        # A reply that is a number means nothing without its list.
+        if commands and (template.trims_past or (template.commands and not template.numbered)):
             self._user_without_list = user_text(replace(template, reminder=""), observation, None)
         if self._template.by_family:
             self._warn_of_template(template, commands or ())
@@ -385,8 +388,9 @@ class Conversation:
             reply = reply[:-1]
         reply = past_reply(self._model, reply)
         self._ids = np.concatenate([self._ids, reply])
-        message = self._user_without_list or self._user
-        self._past.append(_PastTurn(message, reply, completion.text))
+        self._past.append(_PastTurn(self._user, reply, completion.text, self._user_without_list))
+        if self._template.trims_past:
+            self._drop_lists()
         self._unanswered = None
 
     def _add_resumed(self, turn: Turn, step: Step) -> None:
@@ -407,6 +411,15 @@ class Conversation:
             message = self._after(self._user, len(self._past))
             return len(self._ids) - shared_length(self._ids[::-1], message[::-1]), len(self._ids)
         return None
+
+    def _drop_lists(self) -> bool:
+        """Take the lists of commands out of all past turns; return whether there were any."""
+        has_lists = any(turn.without_list for turn in self._past)
+        self._past = [
+            _PastTurn(turn.without_list or turn.message, turn.reply_ids, turn.reply)
+            for turn in self._past
+        ]
+        return has_lists
 
     def _warn_of_template(self, template: Template, commands: Sequence[str]) -> None:
         """Warn before a prompt with huge lists, or with think tags for a model that has its own."""
@@ -452,6 +465,8 @@ class Conversation:
         history = template.history
         allowed = len(self._past) if history is None else min(len(self._past), history)
         count = (allowed + 1) // 2
+        if allowed == len(self._past) and self._drop_lists():
+            count = allowed
         while True:
             self._before_guidance -= len(self._past) - count
             self._past = self._past[len(self._past) - count :]
@@ -460,7 +475,8 @@ class Conversation:
                 return ids
             if count == 0:
                 return self._cut_middle(system)
-            count //= 2
+            if not self._drop_lists():
+                count //= 2
 
     def _join(self, system: str, past: list[_PastTurn], user: str) -> Ids:
         texts = [*(turn.message for turn in past), user]

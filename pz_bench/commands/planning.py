@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -15,7 +17,7 @@ from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import plan_table
 from pz_bench.runner.node import USUAL, Node, find_node, fit_jobs
-from pz_bench.runner.prompt_sizes import measure_prompts
+from pz_bench.runner.prompt_sizes import measure_games
 
 
 def print_plan(
@@ -48,7 +50,8 @@ def print_plan(
         from pz_bench.runner.rehearsal import describe_jobs, rehearse_jobs
 
         rehearse_jobs(cells, node.machine, tokenizer, lambda env: warn([f"rehearsing {env}"]))
-    measure_prompts(cells)
+    with contextlib.redirect_stdout(sys.stderr):  # a user's game may print
+        warn(measure_games(cells))
     fit_jobs(cells, node.machine)
     lines = plan_table.lines(cells, node, chosen.prices)
     if as_json:

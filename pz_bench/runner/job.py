@@ -10,6 +10,7 @@ from typing import Any, Literal, NamedTuple
 
 from pz_agents.learner.memory import Plan, PromptTokens
 from pz_agents.llm_rl.rehearsal_report import Rehearsal
+from pz_agents.models.metering import Spending
 from pz_bench.cell import CellSpec
 
 State = Literal["owed", "running", "done", "failed", "locked", "not_run"]
@@ -56,6 +57,15 @@ class PromptSizes(NamedTuple):
         return statistics.fmean(self.lengths[: math.ceil(turns)])
 
 
+class BillRange(NamedTuple):
+    """What a cell's API model bills if its episodes have ``shortest`` or ``longest`` turns."""
+
+    low: Spending
+    high: Spending
+    shortest: int
+    longest: int
+
+
 @dataclass(slots=True)
 class Job:
     """One cell of a run and where it stands; the runner moves ``state`` along.
@@ -71,7 +81,7 @@ class Job:
     what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
-    ``prompts`` are those that ``plan`` measured.
+    ``plan`` measures ``prompts``, the ``bill``, and the turns of the game's ``longest`` episode.
     ``row_label`` is the matrix's name for its row. ``is_first``: it begins before the others.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     ``outline`` is that of a cell with a user's code (``pz_bench.cell.outline``).
@@ -110,10 +120,12 @@ class Job:
     prompts: PromptSizes | None = None
     outline: Mapping[str, Any] | None = field(default=None, compare=False)
     is_first: bool = False
+    longest: int | None = None
+    bill: BillRange | None = None
 
     def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
-        """Load a pickle; those of 0.9.0 lack ``is_first``."""
-        for name, value in {"is_first": False, **state[1]}.items():
+        """Load a pickle; those of earlier releases lack the last fields."""
+        for name, value in {"is_first": False, "longest": None, "bill": None, **state[1]}.items():
             setattr(self, name, value)
 
     @property

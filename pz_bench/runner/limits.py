@@ -69,13 +69,12 @@ def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: fl
     """Return what a cell is estimated to cost; a priced model reads its whole context each turn."""
     turns = max(1.0, USED_TURNS * spec.max_turns)
     reads, writes = guess.evaluated_prompt_tokens, guess.evaluated_sampled_tokens
-    most = float(spec.episodes * spec.max_tokens)
     if estimate_tokens(spec):  # each prompt is counted whole already
-        turns, most = spec.max_turns, reads
+        turns = spec.max_turns
     elif price is not None:
         # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
         reads = guess.billed_prompt_tokens or (reads + writes) * (turns + 1) / 2
-    reads = min(reads, most) if spec.model else 0.0
+    reads = reads if spec.model else 0.0
     usd = guess.gpu_hours * gpu_price
     if price is not None:
         usd = (reads * price.read + writes * price.write) / 1e6

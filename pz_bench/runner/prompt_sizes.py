@@ -1,22 +1,21 @@
-"""Measures the prompts of a plan's pretrained models, in the first turns of one episode a game.
+"""Measures the games of a plan: the length of their episodes, and the size of their prompts.
 
-The expert plays, or random commands where there is none. Prompts are written by the cell's own
-template or prior, with the model's tokenizer. No weights are loaded and no server is asked. Users'
-games, agents and priors are left out, because a plan starts none of their code.
+Prompts are written by the cell's own template or prior, with the model's tokenizer. No weights are
+loaded and no server is asked. A user's game is played; a user's agents and priors are not run.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
-import json
 import statistics
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 
+from pz_agents._user_code import describe_error
 from pz_agents.acting.root_prior import GameKind, PriorInput
 from pz_agents.learner.memory import PromptTokens
 from pz_agents.llm_rl.stand_in import StandIn
@@ -25,19 +24,19 @@ from pz_agents.models.protocol import ChatModel, Completion
 from pz_agents.priorzero.prior import PRIORS
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.prompting.conversation import Conversation, find_template, for_family, write_reply
-from pz_agents.types import Episode, Turn, shared_length
+from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec, canonical, training_settings
+from pz_bench.runner.bill_range import measure_bill
 from pz_bench.runner.estimates import sister_key
-from pz_bench.runner.job import Job, PromptSizes
+from pz_bench.runner.game_probe import ProbedGame, probe_game, probe_opening
+from pz_bench.runner.job import BillRange, Job, PromptSizes
 from pz_bench.runner.node import model_of
 from pz_bench.runner.play_settings import agent_kwargs_of, env_kwargs_of
 from pz_envs import catalog
 from pz_envs.errors import PzError
-from pz_envs.seeding import generator
 
-_TURNS = 8
 _MAX_GAMES = 12
-"""A plan of more games measures none; each takes up to a few seconds."""
+"""In a plan of more games, one stands for its family in the bills, and no prompts are measured."""
 
 _BYTES_PER_TOKEN = 4
 """Of an API model, whose tokenizer is not known."""
@@ -45,12 +44,48 @@ _BYTES_PER_TOKEN = 4
 _API_CONTEXT = 128_000
 
 
-class _Played(NamedTuple):
-    """The first turns of an episode, each with the command that was played."""
+def measure_games(jobs: Sequence[Job]) -> list[str]:
+    """Give the pending jobs their ``prompts``, ``longest`` and ``bill``, where these can be had.
 
-    family: str
-    tag: str
-    steps: list[tuple[Turn, str]]
+    Returns:
+        A line for each game that could not be played.
+    """
+    measure_prompts(jobs)
+    pending = [job for job in jobs if job.state == "owed" and _needs_probe(job.spec)]
+    has_many = len({job.spec.env for job in pending}) > _MAX_GAMES
+    games: dict[tuple[str, str, int], ProbedGame | None] = {}
+    bills: dict[str, BillRange] = {}
+    problems = []
+    for job in pending:
+        spec, family = job.spec, catalog.find(job.spec.env).family
+        name = family if has_many and family in catalog.families() else spec.env
+        key = name, canonical(env_kwargs_of(spec)), spec.max_turns
+        if key not in games:
+            try:
+                games[key] = probe_game(spec.env, *key[1:])
+            except Exception as error:  # a user's game; `run` reports its fault in full
+                games[key] = None
+                problems.append(f"{spec.env} is estimated without a probe: {describe_error(error)}")
+        if (game := games[key]) is None:
+            continue
+        job.longest = game.find_longest(spec.max_turns)
+        if _is_billed(spec) and sister_key(spec) not in bills:
+            with contextlib.suppress(PzError):  # the plan then assumes, and `run` reports the cause
+                bills[sister_key(spec)] = measure_bill(spec, game)
+        job.bill = bills.get(sister_key(spec))
+    return problems
+
+
+def _is_billed(spec: CellSpec) -> bool:
+    return (spec.model or "").startswith("openai:") and not spec.is_trained
+
+
+def _needs_probe(spec: CellSpec) -> bool:
+    """Return whether a cell has an API model, or a game whose turn limit says little."""
+    row = catalog.find(spec.env)
+    if spec.protocol or catalog.missing(row):
+        return False
+    return _is_billed(spec) or (row.family not in catalog.families() and spec.max_turns > 1)
 
 
 def measure_prompts(jobs: Sequence[Job]) -> None:
@@ -59,15 +94,15 @@ def measure_prompts(jobs: Sequence[Job]) -> None:
     models = {key: model for key, job in pending.items() if (model := _find_model(job))}
     if len({pending[key].spec.env for key in models}) > _MAX_GAMES:
         return
-    load, play = functools.cache(_load_stand_in), functools.cache(_play)
+    load, probe = functools.cache(_load_stand_in), functools.cache(probe_opening)
     sizes = {}
     for key, name in models.items():
         spec = pending[key].spec
         with contextlib.suppress(PzError):  # the plan then assumes, and `run` reports the cause
             model = load(name)
-            played = play(spec.env, canonical(env_kwargs_of(spec)), min(spec.max_turns, _TURNS))
+            game = probe(spec.env, canonical(env_kwargs_of(spec)), spec.max_turns)
             measure = _measure_agent if spec.model else _measure_prior
-            sizes[key] = measure(spec, model, played)
+            sizes[key] = measure(spec, model, game)
     for job in jobs:
         job.prompts = sizes.get(sister_key(job.spec))
 
@@ -95,45 +130,32 @@ def _load_stand_in(name: str) -> Any:
     return model
 
 
-def _play(env_id: str, env_kwargs: str, turns: int) -> _Played:
-    kwargs = {"admissible_commands": True, **(json.loads(env_kwargs) or {})}
-    rng, steps, reward = generator(0), [], 0.0
-    with contextlib.closing(catalog.make_env(env_id, purpose="eval", **kwargs)) as env:
-        episode = Episode("plan", env_id, 0, env=env)
-        observation, info = env.reset(seed=0, options={"expert": True})
-        for index in range(turns):
-            command = env.expert_action() or env.random_action(rng) or ""
-            steps.append((Turn(episode, index, observation, info, reward, 0), command))
-            observation, reward, terminated, truncated, info = env.step(command)
-            if terminated or truncated:
-                break
-        return _Played(env.family, env.reply_tag, steps)
-
-
-def _measure_agent(spec: CellSpec, model: Any, played: _Played) -> PromptSizes:
+def _measure_agent(spec: CellSpec, model: Any, game: ProbedGame) -> PromptSizes:
     kwargs = agent_kwargs_of(spec)
     template = find_template(kwargs.get("template") or model.template)
     conversation = Conversation(model, template, max_new_tokens=1)
+    steps = game.list_turns(spec.env, game.by_expert[0])
     lengths, added, cached = [], [], np.empty(0, np.int32)
-    for turn, command in played.steps:
+    for turn, command in steps:
         prompt = conversation.prompt_ids(turn)
         lengths.append(len(prompt))
         added.append(len(prompt) - shared_length(prompt, cached))
-        reply = write_reply(template, command, played.tag, turn.info["admissible_commands"])
+        reply = write_reply(template, command, game.env.reply_tag, turn.info["admissible_commands"])
         reply_ids = model.encode(reply)
         conversation.add_reply(Completion(reply_ids, np.empty(0, np.float32), reply, "length", 0))
         cached = np.concatenate([prompt, reply_ids])
-    history = for_family(template, played.family).history
+    history = for_family(template, game.env.family).history
     sizes = _extend(model, lengths, added, history, spec.max_turns)
     return sizes._replace(are_whole=template.trims_past)
 
 
-def _measure_prior(spec: CellSpec, model: Any, played: _Played) -> PromptSizes:
+def _measure_prior(spec: CellSpec, model: Any, game: ProbedGame) -> PromptSizes:
     settings = training_settings(spec)
     prior, lengths = settings.prior(model), []
-    instruction = played.steps[0][0].info["instruction"]
-    state = PriorInput("", instruction, (), game=GameKind(played.family, played.tag))
-    for turn, command in played.steps:
+    steps = game.list_turns(spec.env, game.by_expert[0])
+    instruction = steps[0][0].info["instruction"]
+    state = PriorInput("", instruction, (), game=GameKind(game.env.family, game.env.reply_tag))
+    for turn, command in steps:
         commands = tuple(turn.info["admissible_commands"] or ())
         state = replace(state, observation=turn.observation, commands=commands, turn=turn.index)
         lengths.append(len(prior._ask(state)))

@@ -9,18 +9,20 @@ from __future__ import annotations
 import functools
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.settings import DATA_ENV
+from pz_agents.rollout.probe import Move, Script, make_random_script, play_script
 from pz_envs import catalog
 from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import DataError
 from pz_envs.seeding import derive_seed, generator
-from pz_envs.textenv import TextEnv, known_commands
+from pz_envs.textenv import Info, TextEnv, known_commands
 
 _EPISODES = 12
 _TURNS = 200
@@ -155,22 +157,16 @@ def has_unlisted_turns(env: str, env_kwargs: Mapping[str, Any], max_turns: int |
 @functools.lru_cache(maxsize=64)
 def _meets_unlisted_turn(env_id: str, env_kwargs: str, edited: int, max_turns: int) -> bool:
     kwargs = {"admissible_commands": True, **json.loads(env_kwargs)}
-    rng, turns_left = generator(0, "probe"), _TURNS
+    script, turns_left = _make_sorted_script(known_commands), _TURNS
     with closing(catalog.make_env(env_id, purpose="train", **kwargs)) as env:
         for number in range(_EPISODES):
             # A run survives an episode in which the game fails, so its probe must too.
             with suppress(Exception):
-                _, info = env.reset(seed=derive_seed(0, "probe", number) % 2**31)
-                for _ in range(min(max_turns, turns_left)):
-                    if (commands := known_commands(info)) is None:
+                turns = min(max_turns, turns_left)
+                for move in play_script(env, script, _seed(number), turns):
+                    if known_commands(move.info) is None:
                         return True
-                    if not commands:
-                        break
-                    turns_left -= 1
-                    command = sorted(commands)[rng.integers(len(commands))]
-                    _, _, terminated, truncated, info = env.step(command)
-                    if terminated or truncated:
-                        break
+                    turns_left -= move.command is not None
             if not turns_left:
                 break
     return False
@@ -190,22 +186,17 @@ def _probe_traits(env_id: str, env_kwargs: str, edited: int, turns: int) -> Game
     transcripts = set()
     with closing(catalog.make_env(env_id, purpose="train", **kwargs)) as env:
         for number in range(_EPISODES):
-            rng = generator(0, "probe")
-            observation, info = env.reset(seed=derive_seed(0, "probe", number) % 2**31)
-            lists_commands = info["admissible_commands"] is not None
-            transcript = [info["task_id"], info["instruction"], observation]
-            shaped_turns = 0
-            for _ in range(turns):
-                if not (commands := sorted(info["admissible_commands"] or ())):
-                    break
-                command = commands[rng.integers(len(commands))]
-                score = info["score"]
-                observation, reward, terminated, truncated, info = env.step(command)
-                shaped_turns += reward not in (0, info["score"] - score)
-                transcript += [observation, reward]
-                if terminated or truncated:
-                    break
-            transcripts.add(tuple(transcript))
+            script = _make_sorted_script(itemgetter("admissible_commands"))
+            moves = list(play_script(env, script, _seed(number), turns))
+            first = moves[0]
+            lists_commands = first.info["admissible_commands"] is not None
+            opening = (first.info["task_id"], first.info["instruction"], first.observation)
+            played = [move for move in moves if move.command is not None]
+            shaped_turns = sum(
+                move.reward not in (0, move.next_info["score"] - move.info["score"])
+                for move in played
+            )
+            transcripts.add((*opening, *((move.result, move.reward) for move in played)))
             if len(transcripts) > 1:
                 break
     return GameTraits(
@@ -226,40 +217,40 @@ def _probe(env_id: str, env_kwargs: str, edited: int) -> Probe:
 
     with make(listing=False) as env:
         tag, solved = env.reply_tag, list(_play(env, max(limit, _EXPERT_TURNS), by_expert=True))
-    replies = tuple(command for episode in solved for _, command in episode if command)
+    replies = tuple(move.command for episode in solved for move in episode if move.command)
     with make(listing=True) as env:
         listed = list(_play(env, _LISTED_TURNS if replies else limit, by_expert=bool(replies)))
-    lists = tuple(commands for episode in listed for commands, _ in episode)
+    moves = (move for episode in listed for move in episode)
+    lists = tuple(tuple(move.info["admissible_commands"] or ()) for move in moves)
     longest = max(map(len, solved if replies else listed))
     if longest > limit:  # its arguments have made the tasks longer
         limit = 2 * longest
     return Probe(limit, tag, lists, replies, *((longest, 0) if replies else (0, longest)))
 
 
-def _play(
-    env: TextEnv, max_turns: int, *, by_expert: bool
-) -> Iterator[list[tuple[tuple[str, ...], str | None]]]:
-    """Yield episodes as the commands listed and the one played in each turn; None ends one."""
+def _play(env: TextEnv, max_turns: int, *, by_expert: bool) -> Iterator[list[Move]]:
+    """Yield the episodes of the teacher, or of random commands."""
     turns = 0
     for number in range(_EPISODES):
-        rng, seed = generator(0, "probe", number), derive_seed(0, "probe", number) % 2**31
-        _, info = env.reset(seed=seed, options={"expert": True} if by_expert else None)
-        episode: list[tuple[tuple[str, ...], str | None]] = []
-        has_ended = False
-        while not has_ended and len(episode) < max_turns:
-            commands = tuple(info["admissible_commands"] or ())
-            if by_expert:
-                command = env.teacher_action()
-            else:
-                command = (
-                    commands[rng.integers(len(commands))] if commands else env.random_action(rng)
-                )
-            episode.append((commands, command))
-            if command is None:
-                break
-            _, _, terminated, truncated, info = env.step(command)
-            has_ended = terminated or truncated
+        by_chance = make_random_script(env, generator(0, "probe", number))
+        script = (lambda info: env.teacher_action()) if by_expert else by_chance
+        episode = list(play_script(env, script, _seed(number), max_turns, for_expert=by_expert))
         yield episode
         turns += len(episode)
         if turns >= _TURNS:
             return
+
+
+def _make_sorted_script(list_commands: Callable[[Info], Sequence[str] | None]) -> Script:
+    """Return a script that draws from a turn's commands, whatever their order."""
+    rng = generator(0, "probe")
+
+    def choose(info: Info) -> str | None:
+        commands = sorted(list_commands(info) or ())
+        return commands[rng.integers(len(commands))] if commands else None
+
+    return choose
+
+
+def _seed(number: int) -> int:
+    return derive_seed(0, "probe", number) % 2**31

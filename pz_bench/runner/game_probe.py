@@ -1,0 +1,125 @@
+"""How long the episodes of a cell's game are, and what they show, by a few scripted ones.
+
+The expert and random commands play the first held-out tasks. A game that asks an API model of its
+own, such as a judge, is refused that request.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
+
+from pz_agents.errors import ModelError
+from pz_agents.models.metering import Meter, pass_on_meter
+from pz_agents.rollout.probe import Move, Script, make_random_script, play_script
+from pz_agents.types import Episode, Turn
+from pz_envs import catalog
+from pz_envs.seeding import evaluation_seed, generator
+from pz_envs.textenv import TextEnv
+
+_EPISODES = 32
+_TURNS = 60
+"""A script's longest episode. It also begins no further one after so many turns in all."""
+
+_FEWEST_ENDINGS = 4
+"""Random episodes that must have ended for a game to count as short."""
+
+_OPENING_TURNS = 8
+
+
+class ProbedGame(NamedTuple):
+    """The scripted episodes of a game.
+
+    Attributes:
+        env: the closed game, for its family and its reply tag.
+        by_expert: the expert's episodes; empty without one.
+        by_chance: those of random commands.
+    """
+
+    env: TextEnv
+    by_expert: list[list[Move]]
+    by_chance: list[list[Move]]
+
+    def list_turns(self, env_id: str, moves: Iterable[Move]) -> list[tuple[Turn, str]]:
+        """Return moves as the turns of one episode, each with its command."""
+        episode = Episode("plan", env_id, 0, env=self.env)
+        return [
+            (Turn(episode, index, move.observation, move.info, 0.0, 0), move.command or "")
+            for index, move in enumerate(moves)
+        ]
+
+    def find_longest(self, max_turns: int) -> int:
+        """Return the most turns of an episode: ``max_turns``, unless the game ends sooner.
+
+        It does if all episodes ended and none came back to a text, where a player could loop.
+        """
+        episodes = [*self.by_expert, *self.by_chance]
+        lengths = set(map(len, episodes))
+        have_ended = all(moves[-1].is_last for moves in episodes)
+        if not have_ended or len(self.by_chance) < _FEWEST_ENDINGS:
+            return max_turns
+        if len(lengths) == 1:
+            return min(*lengths, max_turns)
+        has_loop = any(len({move.observation for move in moves}) < len(moves) for moves in episodes)
+        # Where random play only loses, a better player may last much longer.
+        has_win = any(moves[-1].next_info["success"] for moves in episodes)
+        return min(2 * max(lengths), max_turns) if has_win and not has_loop else max_turns
+
+
+def probe_game(env_id: str, env_kwargs: str, max_turns: int) -> ProbedGame:
+    """Play a game's first held-out tasks; ``env_kwargs`` is JSON. Raises what the game raises."""
+    with _open_game(env_id, env_kwargs) as env:
+
+        def play(make_script: Callable[[int], Script], *, for_expert: bool) -> list[list[Move]]:
+            episodes: list[list[Move]] = []
+            while len(episodes) < _EPISODES and sum(map(len, episodes)) < _TURNS:
+                number, turns = len(episodes), min(max_turns, _TURNS)
+                script, seed = make_script(number), evaluation_seed(env_id, number)
+                moves = list(play_script(env, script, seed, turns, for_expert=for_expert))
+                if moves[0].command is None:
+                    break
+                episodes.append(moves)
+            return episodes
+
+        by_expert = play(lambda number: lambda info: env.expert_action(), for_expert=True)
+        return ProbedGame(env, by_expert, play(lambda n: _make_guesser(env, n), for_expert=False))
+
+
+def probe_opening(env_id: str, env_kwargs: str, max_turns: int) -> ProbedGame:
+    """Play only the first turns of one episode, by the expert if there is one."""
+    rng, turns = generator(0), min(max_turns, _OPENING_TURNS)
+    with _open_game(env_id, env_kwargs) as env:
+
+        def script(info: object) -> str:
+            return env.expert_action() or env.random_action(rng) or ""
+
+        return ProbedGame(env, [list(play_script(env, script, 0, turns, for_expert=True))], [])
+
+
+def _make_guesser(env: TextEnv, number: int) -> Script:
+    """Return a random script that plays a number where the game suggests no command."""
+    rng = generator(0, "probe", number)
+    choose = make_random_script(env, rng)
+    return lambda info: choose(info) or str(rng.integers(100))
+
+
+class _NoRequests(Meter):
+    def __init__(self, argument: object, spec: str) -> None:
+        super().__init__()
+
+    def admit(self) -> None:
+        raise ModelError("the game asks an API model, and a plan sends no request")
+
+
+@contextlib.contextmanager
+def _open_game(env_id: str, env_kwargs: str) -> Iterator[TextEnv]:
+    kwargs = {"admissible_commands": True, **(json.loads(env_kwargs) or {})}
+    with (
+        warnings.catch_warnings(action="ignore"),  # they come when it is played
+        pass_on_meter(_NoRequests, None),
+        contextlib.closing(catalog.make_env(env_id, purpose="eval", **kwargs)) as env,
+    ):
+        yield env
