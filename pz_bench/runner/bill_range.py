@@ -18,6 +18,7 @@ from pz_agents.models.openai import parse_spec
 from pz_agents.models.openai.context import Estimate
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.protocol import ChatModel, Completion, GenerateRequest
+from pz_agents.prompting.conversation import NATIVE
 from pz_agents.rollout.probe import Move
 from pz_agents.sdk.loading import load_agent
 from pz_agents.types import shared_length
@@ -26,14 +27,19 @@ from pz_bench.runner.game_probe import ProbedGame
 from pz_bench.runner.job import BillRange
 from pz_bench.runner.play_settings import agent_kwargs_of
 
-THOUGHT_TOKENS = 24
-"""The length of a reply's thought at the upper end of a range: one sentence."""
+BILL_ASSUMPTIONS = (
+    "Tokens count each prompt whole, at four characters a token. Assumed: a context of "
+    f"{Estimate(None).ids:,} tokens, unless the model has ?context=N."
+)
+
+_THOUGHT_TOKENS = 24
+"""A reply's thought at the upper end of a range: one sentence. Half, if none is asked for."""
 
 PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion")
 """The agents whose prompts pz writes from a template."""
 
-_MARGINS = (0.75, 1.1)
-"""Widen the range, for other tokenizers and for tasks that were not probed."""
+_LOW_MARGIN = 0.75
+"""Lowers the lower end, for other tokenizers and for tasks that were not probed."""
 
 _SIMULATED_TURNS = 400
 """Turns that are simulated for each script. The later turns of an episode cost like its last."""
@@ -96,16 +102,18 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     shortest, longest = min(turns for turns, _ in lengths), game.find_longest(spec.max_turns)
     low = min(play(moves, turns, "") for turns, moves in lengths if turns == shortest)
 
-    thought, means = f"<think>{'word' * THOUGHT_TOKENS}</think>", []
+    is_terse = kwargs.get("template") == NATIVE and game.env.reply_tag != "answer"
+    thought_tokens = _THOUGHT_TOKENS // 2 if is_terse and name != "react" else _THOUGHT_TOKENS
+    thought, means = f"<think>{'word' * thought_tokens}</think>", []
     count = min(spec.episodes, max(_SIMULATED_TURNS // longest, 1))
     for episodes in filter(None, (game.by_expert[:count], game.by_chance[:count])):
         total = sum_spending(play(moves, longest, thought) for moves in episodes)
         means.append(_scale(total, spec.episodes * getattr(agent, "_attempts", 1) / len(episodes)))
-    high = _scale(max(means), _MARGINS[1])._replace(cached_tokens=0, requests=max(means).requests)
+    high = max(means)._replace(cached_tokens=0)
     # Who sets a reply limit expects reasoning, which is billed and not read again.
     reasoning = round(high.requests * USED_REPLY * kwargs.get("max_new_tokens", 0))
     high = high._replace(sampled_tokens=max(high.sampled_tokens, reasoning))
-    return BillRange(_scale(low, spec.episodes * _MARGINS[0]), high, shortest, longest)
+    return BillRange(_scale(low, spec.episodes * _LOW_MARGIN), high, shortest, longest)
 
 
 def _scale(spending: Spending, factor: float) -> Spending:
