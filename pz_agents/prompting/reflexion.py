@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -40,6 +41,8 @@ You have tried this task before and did not succeed. You wrote then:
 
 Use it in this attempt."""
 
+_logger = logging.getLogger(__name__)
+
 
 class Reflexion(CallableAgent):
     """Tries an instance several times and reflects in words in between.
@@ -72,6 +75,7 @@ class Reflexion(CallableAgent):
 
     needs_admissible_commands = True
     _interleaves, _wraps = True, "_player"
+    _has_warned = False
 
     def __init__(
         self,
@@ -178,7 +182,7 @@ class Reflexion(CallableAgent):
 
     def _sample_lessons(self, failed: Sequence[Trajectory], seed: int) -> list[_Lesson]:
         """Return a lesson from each attempt, all sampled in one call."""
-        return sample_reflections(
+        lessons = sample_reflections(
             self._player.model,
             [(item, self._player.rules.get(item.key, "")) for item in failed],
             [derive_seed(seed, "reflexion", item.key) for item in failed],
@@ -187,6 +191,14 @@ class Reflexion(CallableAgent):
             requests=(_RETRY_SYSTEM, _SHORT_RETRY_SYSTEM, ""),
             ask=_RETRY_ASK,
         )
+        if not self._has_warned and any(reply.finish == "length" for _, reply in lessons):
+            self._has_warned = True
+            _logger.warning(
+                "a reflection was cut at %d tokens, so the retry lacks its plan. Reflections have "
+                "their own limit: raise the agent's `reflection_tokens`, not `max_new_tokens`",
+                self._reflection_tokens,
+            )
+        return lessons
 
     def _memory_text(self, lessons: Sequence[_Lesson]) -> str:
         newest = lessons[-self._memory :]

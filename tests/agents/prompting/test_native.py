@@ -199,3 +199,11 @@ def test_recommended_gives_native_to_chat_priors(thinker):
     for model, template in {thinker: "native", API: "native", "mini": None, "tiny": None}.items():
         settings = build("priorzero", LAKE, model=model, preset="recommended")
         assert settings.language.template == template
+
+
+def test_full_prompt_loses_old_lists_before_old_turns():
+    model = ScriptedModel([THOUGHTFUL], max_context=2 * len("; ".join(HUGE)))
+    texts = talk(model, [turn_at(index, HUGE) for index in range(4)], "chat")
+    rooms = [text for text in texts if text.startswith("Room")]
+    assert rooms[:3] == ["Room 0.", "Room 1.", "Room 2."]
+    assert HUGE[-1] in rooms[3]

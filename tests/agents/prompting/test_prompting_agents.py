@@ -506,3 +506,8 @@ def test_an_attempt_that_breaks_fails_the_episode() -> None:
 def test_settings_out_of_range_are_refused(agent, options) -> None:
     with pytest.raises(ConfigError, match=next(iter(options))):
         agent(ScriptedModel(["x"]), **options)
+
+
+def test_cut_reflection_names_its_own_limit(caplog) -> None:
+    reflexion(Noted(mind, template="chat"), episodes=2, reflection_tokens=8)
+    assert caplog.text.count("`reflection_tokens`") == 1
