@@ -8,6 +8,7 @@ from pathlib import Path
 
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import find_unused, price_of, without_address
+from pz_agents.rollout.overlap import SLOW_AGENT
 from pz_agents.sdk.changes import CHANGED, STATE_CHANGED
 from pz_agents.sdk.sharing import SHARED
 from pz_agents.training.spending import read_bill
@@ -24,6 +25,7 @@ _REASONING_TOKENS = 2048
 """A reply limit from which on the model is taken for one that reasons."""
 
 _COMPETITION_TOKENS = 32_768
+_OF_AGENTS = (CHANGED, STATE_CHANGED, SHARED, SLOW_AGENT)
 _STATED_LIMIT = re.compile(r"\b(\d{1,6}) (?:moves|turns|steps|guesses|attempts)\b")
 
 
@@ -112,7 +114,7 @@ def list_warnings(runs: Path, jobs: Sequence[Job]) -> list[str]:
             warnings += [*cell.warnings, *_check_stated_limit(cell)]
         elif job.state == "done":
             stored = store.read_cell(store.cell_folder(runs, job.id)).warnings
-            warnings += [text for text in stored if text in (CHANGED, STATE_CHANGED, SHARED)]
+            warnings += [text for text in stored if text in _OF_AGENTS]
     return list(dict.fromkeys(warnings))
 
 

@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Iterator, Mapping, Sequence
 
 from pz_agents.models.transport import is_equivalent
+from pz_agents.rollout.overlap import SLOW_AGENT
 from pz_bench import scores
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.given import join_differences, list_differences, list_libraries
@@ -94,9 +95,10 @@ def find_mixed_libraries(lines: Mapping[str, Line]) -> Iterator[Remark]:
 
 
 def _warnings(cell: CellResult) -> Sequence[str]:
+    warnings = [text for text in cell.warnings if text != SLOW_AGENT]  # it is about no score
     if made_no_update(cell) and not cell.no_update:  # else its training has said so
-        return (f"{NO_UPDATE}: the trained weights are those of the starting model", *cell.warnings)
-    return cell.warnings
+        return (f"{NO_UPDATE}: the trained weights are those of the starting model", *warnings)
+    return warnings
 
 
 def find_same_weights(
