@@ -207,7 +207,7 @@ class OpenAIModel(ChatModel):
         self._left_out = frozenset(name.strip() for name in settings.leave_out.split(","))
         own_limit = settings.concurrency if "concurrency" in settings.model_fields_set else None
         limit = min(filter(None, (own_limit, read_concurrency())), default=None)
-        self.throttle = Throttle(limit)
+        self.throttle = Throttle(limit, overdraft=settings.concurrency)
         self.concurrent_requests = limit or MAX_LIMIT
         # A request keeps its place here between its tries, so a rate limit lets no others in.
         self._free_requests = threading.Semaphore(self.concurrent_requests)

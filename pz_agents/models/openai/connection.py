@@ -55,6 +55,8 @@ _LEAST_TIMEOUT, _USUAL_TIMEOUT, _LONGEST_TIMEOUT = 120.0, 600.0, 3600.0
 _SECONDS_PER_TOKEN = 0.125
 _COST_MARGIN = 2
 """Open requests may cost so many times the largest one so far, since prompts grow."""
+_UNKNOWN_COST = Spending(10**12, 10**12)
+"""Before the first answer, a request may cost anything."""
 _MOST_LISTINGS, _MOST_PAGES = 3, 50
 _NOT_RECORDED = ("model", "messages", "input", "instructions", "prompt", "tools")
 
@@ -256,6 +258,8 @@ class Connection:
         self, route: str, body: Mapping[str, Any], meter: Meter, record: Record, tries: _Tries
     ) -> tuple[Any, int, Refusal | None]:
         """Send ``body`` once; return the answer, its status, and the refusal that it stands for."""
+        if not self._access.answers:
+            self._update_affordable(meter, record, None)
         with self._throttle.request() as ticket:
             answer, status, refusal = self._post(route, body, meter, record, tries, ticket)
             ticket.is_overloaded = status in OVERLOADED
@@ -270,7 +274,8 @@ class Connection:
             max(self._largest.prompt_tokens, record.sent_tokens, record.read_tokens),
             max(self._largest.sampled_tokens, token_limit or 0, record.sampled_tokens),
         )
-        self._throttle.affordable = meter.count_affordable(largest) / _COST_MARGIN
+        expected = largest if self._access.answers else _UNKNOWN_COST
+        self._throttle.affordable = meter.count_affordable(expected) / _COST_MARGIN
 
     def _post(
         self,

@@ -53,16 +53,19 @@ def test_refusals_lower_the_limit_and_lose_no_request():
     assert model.throttle.limit < FIRST_LIMIT
 
 
-def test_dollar_limit_is_passed_by_at_most_16_requests(tmp_path):
+@pytest.mark.parametrize("flag", [None, 250])
+def test_dollar_limit_is_passed_by_at_most_16_requests(tmp_path, flag):
     usage = {"prompt_tokens": 10, "completion_tokens": 100}
     prices = {"m": Price(read=0, write=100)}  # a cent for each request
     with (
         CrowdedServer(seconds=0.1, usage=usage) as server,
         meter_run(tmp_path, 2.0, prices),
+        limit_concurrency(flag),
         pytest.raises(InfraError, match="limit"),
     ):
         ask(load_model(server.spec), 400)
     assert 200 <= len(server.seen) <= 200 + FIRST_LIMIT
+    assert not flag or server.most_open > FIRST_LIMIT
 
 
 def test_bad_concurrency_variable_is_named(monkeypatch):
