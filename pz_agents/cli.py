@@ -31,6 +31,7 @@ from pz_agents.commands.shared import (
     MaxUsdOption,
     PresetListingCommand,
     PricesOption,
+    escape_unencodable,
     interruptible,
     say,
 )
@@ -99,6 +100,7 @@ class _PrintableFormatter(logging.Formatter):
 
 def main() -> None:
     """Run the command line; the entry point of the ``pz-agents`` script."""
+    escape_unencodable()
     handler = logging.StreamHandler()
     handler.setFormatter(_PrintableFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
@@ -225,6 +227,7 @@ def train(
     """
     show_wait("loading the libraries, and choosing the settings")
     from pz_agents.algorithms import find_trainer
+    from pz_agents.commands.start_check import check_start
     from pz_agents.commands.train_options import choose_settings, explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
@@ -259,7 +262,7 @@ def train(
             for line in describe_data(chosen, evaluates=bool(chosen.eval_episodes)):
                 say(line, err=True)
         show_wait("checking the run")
-        trainer.check(chosen, plays=mode in (Mode.both, Mode.explore))
+        check_start(chosen, plays=mode in (Mode.both, Mode.explore))
         if mode is Mode.bench:
             _bench(chosen, folder)
         elif mode is Mode.explore:
@@ -385,21 +388,25 @@ def plan(
 ) -> None:
     """Print the memory that a training run takes; nothing is loaded.
 
-    Settings are given as to `train`. Exit status 2: the run does not fit, or its rehearsal
-    found a problem.
+    Settings are given as to `train`. Exit status 2: `train` would refuse them, the run does not
+    fit, or its rehearsal found a problem.
     """
+    from pz_agents.commands.start_check import check_start
     from pz_agents.commands.train_options import choose_settings
     from pz_agents.commands.train_start import check_limit
     from pz_agents.learner import memory
     from pz_agents.learner.training_time import describe_time
     from pz_agents.learner.workload import find_workload
     from pz_agents.llm_rl.default_engine import add_default_engine
+    from pz_agents.training.configure.ignored import list_ignored
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
     assignments = [f"preset_gpus={gpus}", *settings] if gpus else settings
     chosen, _ = choose_settings({**context.params, "settings": assignments}, out, from_run)
     check_limit(chosen, max_usd, prices or ())
+    for line in list_ignored(chosen):
+        say(line, err=True)
     prompts = None
     if rehearse or tokenizer or cpus:
         from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals
@@ -418,12 +425,14 @@ def plan(
             f"this run of {chosen.algorithm} has no memory plan, as it trains no local language "
             "model. To estimate its time and an API model's cost: pz-bench plan --help"
         )
-    planned = memory.plan_memory(add_default_engine(chosen, machine), machine, prompts)
+    placed = add_default_engine(chosen, machine)
+    planned = memory.plan_memory(placed, machine, prompts)
     print(memory.plan_text(planned))
     print(describe_time(planned))
     if machine.gpus:
         fitting = memory.fitting_presets(chosen, machine, prompts)
         print(f"Presets that fit: {', '.join(fitting) or 'none'}")
+    check_start(placed, here=False)
     memory.check_plan(planned)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import sys
 import tomllib
 from collections.abc import Iterator
@@ -54,6 +55,12 @@ class PresetListingCommand(TyperCommand):
                 rows.append((f"for {algorithm}", ", ".join(names)))
         with formatter.section("Other presets (for language models, at most one of each line)"):
             formatter.write_dl(rows)
+
+
+def escape_unencodable() -> None:
+    """Let stdout spell out the characters that its encoding lacks, as stderr does."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
+        sys.stdout.reconfigure(errors="backslashreplace")
 
 
 def say(text: object, *, err: bool = False) -> None:

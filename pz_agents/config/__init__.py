@@ -56,6 +56,11 @@ class Settings(pydantic.BaseModel):
         """
         return {}
 
+    @classmethod
+    def _explain_foreign_key(cls, key: str, values: Mapping[str, Any]) -> str:
+        """Return why these settings lack a key that others of their family have; else empty."""
+        return ""
+
 
 @functools.lru_cache(maxsize=4096)
 def _read_annotation(kind: type[Settings], name: str) -> tuple[list[Any], bool]:
@@ -260,6 +265,9 @@ def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> s
         *section, key = problem["loc"]
         if place := new_place(kind, str(key)):
             return f"unknown key `{path}`{place}"
+        is_nested = any(name.rpartition(".")[2] == key for name in _dotted_keys(kind))
+        if not (section or is_nested) and (reason := kind._explain_foreign_key(str(key), values)):
+            return f"unknown key `{path}`: {reason}"
         known = _fields_at(kind, tuple(section))
         hint = _suggest_key(kind, section, shorten(str(key)), values)
         return f"unknown key `{path}`.{hint}{_KNOWN}{', '.join(known)}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Literal
 
-from pz_agents.algorithms import imitates
+from pz_agents.algorithms import imitates, load_algorithm
 from pz_agents.data.env import env_row
 from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV
@@ -13,6 +13,8 @@ from pz_agents.errors import WrongModelError
 from pz_agents.llm_rl.collector import env_factory, needs_prompted_agent
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.returns import check_returns
+from pz_agents.llm_rl.trl_backend.arguments import check_backend
+from pz_agents.prompting.reflect_retry import reflect_retry
 from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
@@ -49,17 +51,28 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
 
 def check_setup(settings: TrainSettings, *, plays: bool = True) -> None:
     """Do the part of ``check`` that needs neither a model's files nor a game's."""
-    from pz_agents.models import KINDS, untrainable
-
-    options = algorithm_options(settings)
-    env_row(settings.env)
+    check_conflicts(settings)
     require("trl", "pz-agents[train]")
-    _check_agent(settings, plays)
+    if plays and command_prefix(settings.agent) == PROGRAM:
+        from pz_agents.sdk.program import find_command
+
+        find_command(settings.agent.removeprefix(PROGRAM))
     for name in (settings.reward_function, settings.eval_metrics):
         if name:
             from pz_agents.training.user_functions import load_function
 
             load_function(name)
+
+
+def check_conflicts(settings: TrainSettings) -> None:
+    """Do the part of ``check`` that holds on every machine."""
+    from pz_agents.models import KINDS, untrainable
+
+    options = algorithm_options(settings)
+    if settings.backend == "trl":
+        check_backend(settings)
+    env_row(settings.env)
+    _check_agent(settings)
     check_metric(
         settings.early_stopping,
         evaluates=settings.eval_episodes != 0,
@@ -120,7 +133,7 @@ def _list_splits(settings: TrainSettings, plays: bool) -> list[Literal["train", 
     return [*splits, "eval"] if settings.eval_episodes else splits
 
 
-def _check_agent(settings: TrainSettings, plays: bool) -> None:
+def _check_agent(settings: TrainSettings) -> None:
     """Raise what keeps the run's algorithm from training its agent."""
     for name in settings.agent_kwargs.keys() & {"temperature", "max_new_tokens", "model"}:
         raise ConfigError(f"`agent_kwargs.{name}` is a setting of the run: --set {name}=VALUE")
@@ -136,10 +149,6 @@ def _check_agent(settings: TrainSettings, plays: bool) -> None:
     from pz_agents.sdk.trainee import check_trainable
 
     check_trainable(settings.agent)
-    if plays and command_prefix(settings.agent) == PROGRAM:
-        from pz_agents.sdk.program import find_command
-
-        find_command(settings.agent.removeprefix(PROGRAM))
     target = load_object(settings.agent)
     if needs_prompted_agent(settings) and not (
         isinstance(target, type) and issubclass(target, ZeroShot)
@@ -147,6 +156,11 @@ def _check_agent(settings: TrainSettings, plays: bool) -> None:
         raise ConfigError(
             f"{settings.algorithm} writes prompts or replies itself, so it cannot train the agent "
             f"{settings.agent}. Leave --agent out, or take grpo, rloo, dapo or gspo"
+        )
+    if load_algorithm(settings.algorithm).program is reflect_retry and target is not ZeroShot:
+        raise ConfigError(
+            f"{settings.algorithm} writes the prompts of its retries itself, so it trains only the "
+            f"agent `zeroshot`, not {settings.agent}. Leave --agent out, or take grpo, opmd or raft"
         )
     if (form := getattr(algorithm_options(settings), "form", "simple")) != "simple":
         raise ConfigError(

@@ -43,7 +43,7 @@ def describe_unfit_model(model: str, env_id: str, env_kwargs: Mapping[str, Any])
         return (
             f"{name} was made for {_FAMILIES[name]}, and knows no other tasks. {_PRETRAINED_MODEL}"
         )
-    if name == "mini-math" and (kwargs.get("level") or 1) > 1:
+    if name == "mini-math" and str(kwargs.get("level") or 1) != "1":
         return f"{name} knows only the generated problems of level 1. {_PRETRAINED_MODEL}"
     if name == "mini" and row.family == "alfworld" and kwargs.get("goals") == "human":
         return f"{name} knows only ALFWorld's templated goals, not human ones. {_PRETRAINED_MODEL}"

@@ -19,7 +19,6 @@ from pz_agents.errors import AgentError
 from pz_agents.learner.memory import shortened_context
 from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.trainer import LanguageModelTrainer
-from pz_agents.llm_rl.trl_backend.arguments import check_backend
 from pz_agents.models import starting_model
 from pz_agents.rollout.store import decode
 from pz_agents.runtime import open_runtime
@@ -49,12 +48,6 @@ class TrlTrainer(LanguageModelTrainer):
             raise ConfigError(f"`backend=trl` plays by itself, and takes no `{given[0]}`")
         super().__init__(settings, folder, resumed)
         self.learner.plays = False  # the ranks do, so their weights are fetched only on demand
-
-    @staticmethod
-    def check(settings: Any, *, plays: bool = True) -> None:
-        """Raise what is wrong with the settings, or what this backend cannot follow."""
-        check_backend(settings)
-        LanguageModelTrainer.check(settings, plays=plays)
 
     @staticmethod
     def start(*unused: Any, **unused_too: Any) -> Mapping[str, Any]:

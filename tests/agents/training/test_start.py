@@ -1,0 +1,70 @@
+"""Whether a run may start, and what is said of settings that its method lacks or ignores."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from typer.testing import CliRunner
+
+from pz_agents.cli import app
+from pz_agents.commands.start_check import check_start
+from pz_agents.training.configure.loading import build_settings
+from pz_agents.training.configure.remarks import list_remarks
+from pz_bench.matrix import Matrix, expand
+from pz_bench.runner.refusals import explain_refusal
+from pz_envs.errors import ConfigError
+
+LINE = "pz/NumberLine-v0"
+CONFLICTS = [
+    ("ppo", {"backend": "trl"}, "ppo has a critic"),
+    ("grpo", {"backend": "trl", "workers": 2}, "cannot follow `workers`"),
+    ("r3l", {"agent": "tools"}, "cannot train the agent tools"),
+    ("r3l", {"agent": "react"}, "only the agent `zeroshot`"),
+    ("grpo", {"early_stopping.metric": "eval_success"}, "eval_episodes"),
+]
+
+
+def build(algorithm, **given):
+    return build_settings({"algorithm": algorithm, "env": LINE, "preset": "smoke", **given}, "test")
+
+
+@pytest.mark.parametrize("command", ["plan", "train"])
+@pytest.mark.parametrize(("algorithm", "given", "words"), CONFLICTS)
+def test_plan_refuses_what_train_does(tmp_path, command, algorithm, given, words):
+    flags = ["--algorithm", algorithm, "--env", LINE, "--model", "mini", "--steps", "1"]
+    flags += [word for name, value in given.items() for word in ("--set", f"{name}={value}")]
+    result = CliRunner().invoke(app, [command, *flags, "--out", str(tmp_path / "run")])
+    assert isinstance(result.exception, ConfigError)
+    assert words in str(result.exception)
+    assert not (tmp_path / "run" / "metrics.jsonl").exists()
+
+
+@pytest.mark.parametrize(("algorithm", "given", "words"), CONFLICTS[:4])
+def test_matrix_refuses_what_train_does(algorithm, given, words):
+    row = {"algorithms": [algorithm], "environments": [LINE], "models": ["mini"], "train": given}
+    [spec] = expand(Matrix(name="m", rows=[row]))
+    assert words in explain_refusal(spec)
+
+
+def test_run_for_another_machine_needs_no_model_here():
+    settings = build("grpo", model="/models/elsewhere")
+    check_start(settings, here=False)
+    with pytest.raises(ConfigError, match="elsewhere"):
+        check_start(settings)
+
+
+@pytest.mark.parametrize(("level", "warns"), [("1", False), ("2", True)])
+def test_level_may_be_in_quotes(level, warns):
+    settings = build("grpo", env="pz/Math-v0", model="mini-math", env_kwargs={"level": level})
+    assert ("problems of level 1" in " ".join(list_remarks(settings))) == warns
+    check_start(settings)
+
+
+@pytest.mark.slow
+def test_data_show_spells_out_what_the_locale_lacks(tmp_path):
+    (tmp_path / "qa.csv").write_text("question,answer\n好?,2\n", "utf-8")
+    main = "from pz_agents.cli import main; main()"
+    command = [sys.executable, "-c", main, "data", "show", tmp_path / "qa.csv"]
+    shown = subprocess.check_output(command, env=os.environ | {"PYTHONIOENCODING": "latin-1"})
+    assert rb"\u597d?" in shown
