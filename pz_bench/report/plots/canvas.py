@@ -152,9 +152,12 @@ def colours(board: Leaderboard) -> dict[str, str]:
 
 
 def list_further_arms(rows: Iterable[Row]) -> list[str]:
-    """Return the labels of the rows that follow another with the same algorithm and model."""
+    """Return the labels of the rows that follow another with the same algorithm and model.
+
+    The first is the one with the fewest settings, as a baseline has.
+    """
     labels, players = [], set()
-    for row in sorted(rows, key=lambda row: row.label):
+    for row in sorted(rows, key=lambda row: (row.settings.count("="), row.label)):
         player = row.algorithm, row.model, row.earlier_tasks
         if player in players and not row.anchor:
             labels.append(row.label)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.prose import findings, footnotes
-from pz_bench.report.prose.left_out import list_lacks
+from pz_bench.report.prose.left_out import describe_left_out, list_lacks
 from pz_bench.texttable import split_sentences
 
 
@@ -24,5 +24,7 @@ def list_caveats(board: Leaderboard) -> list[str]:
         *(split_sentences(lack.sentence)[0] for lack in list_lacks(board)),
         *warnings.shown,
         *warnings.lesser,
+        *(footnotes.notes(board, board.columns) if board._has_standing else ()),
+        *describe_left_out(board),
     ]
     return [footnotes.drop_advice(sentence) for sentence in sentences if sentence]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from pz_bench.report.content.board import Leaderboard
@@ -26,6 +26,13 @@ def are_lacks_folded(board: Leaderboard) -> bool:
         for row in board.rows
     )
     return bool(board.answer) and not (board.absent or is_partial)
+
+
+def describe_left_out(board: Leaderboard) -> Iterator[str]:
+    """Yield the first note on stored results that the table leaves out, if there is any."""
+    for first in board.left_out[:1]:
+        more = len(board.left_out) - 1
+        yield first + f" ({more} more such notes in {board.suite}.json)" * bool(more) + "."
 
 
 def list_lacks(board: Leaderboard, statuses: Sequence[str] = ("not_run", "unranked")) -> list[Lack]:

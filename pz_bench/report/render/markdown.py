@@ -17,7 +17,7 @@ from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.content.headline import Section, first_tables, folded_tables, headline_columns
 from pz_bench.report.prose import findings, footnotes, protocol, standings
 from pz_bench.report.prose.definitions import define_scores
-from pz_bench.report.prose.left_out import are_lacks_folded, list_lacks
+from pz_bench.report.prose.left_out import are_lacks_folded, describe_left_out, list_lacks
 from pz_bench.texttable import Bar, Cell, Header, Table, split_interval
 from pz_envs._terminal import printable
 
@@ -72,7 +72,7 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
         parts.append(_fold("Not run", [lacks]))
     warnings = footnotes.split_warnings(board, by_seed=False)
     notes = [*warnings.lesser, *findings.further_findings(board), *footnotes.notes(board, columns)]
-    notes += _left_out(board)
+    notes += describe_left_out(board)
     if any(name.endswith("-training.svg") for name in pictures):
         notes.append(f"Learning curves. {footnotes.curves_caption(board)}")
     if any(name.endswith("-evaluations.svg") for name in pictures):
@@ -130,12 +130,6 @@ def _draw(bar: Bar | None) -> str:
     ends = (bar.value if end is None else end for end in (bar.low, bar.high))
     low, high = (round(_BAR_LETTERS * min(max(end, 0.0), 1.0)) for end in ends)
     return "█" * low + "░" * (high - low)
-
-
-def _left_out(board: Leaderboard) -> Iterator[str]:
-    for first in board.left_out[:1]:
-        more = len(board.left_out) - 1
-        yield first + f" ({more} more such notes in {board.suite}.json)" * bool(more) + "."
 
 
 def _images(pictures: Sequence[str]) -> list[str]:
