@@ -165,10 +165,13 @@ class CriticLearner(AveragingUpdater):
                 _copy_outputs(graph, played_with, paths[episode][0], profile)
         self._policy.evaluate(node for _, nodes in paths.values() for node in nodes)
         examples = [] if profile.remembers else list(chain.from_iterable(self.imagined))
-        largest, imitation = (
-            [],
-            SelfImitation(episodes, remembers=profile.remembers, only_wins=only_wins),
+        imitation = SelfImitation(
+            episodes,
+            remembers=profile.remembers,
+            only_wins=only_wins,
+            above_mean=self._policy.tuning.imitate_above_mean and not profile.is_deterministic,
         )
+        largest = []
         for episode, (graph, nodes) in paths.items():
             own = self._reanalyse(episode, graph, nodes, chosen[episode])
             largest.append(max((example.error for example in own.values()), default=0.0))

@@ -29,6 +29,8 @@ class SelfImitation:
         remembers: whether the game needs memory. Only then can a command be informative.
         returns: ``measure_merit`` of the recent episodes, for a caller that keeps no replay.
         only_wins: whether the best episodes are the won ones, whatever their returns.
+        above_mean: whether all episodes above the mean count, in place of the best quarter. Where
+            luck decides, that quarter can be all guesses, which saved the cost of finding out.
     """
 
     def __init__(
@@ -38,9 +40,11 @@ class SelfImitation:
         remembers: bool,
         returns: Sequence[float] = (),
         only_wins: bool = False,
+        above_mean: bool = False,
     ) -> None:
         recent = episodes[-RECENT_EPISODES:]
-        self._threshold = find_imitation_bar(returns or [*map(measure_merit, recent)])
+        merits = returns or [*map(measure_merit, recent)]
+        self._threshold = find_imitation_bar(merits, 0.0 if above_mean else _BEST_QUANTILE)
         self._informative = find_informative(recent) if remembers else set()
         self._remembers, self._only_wins = remembers, only_wins
 
@@ -65,10 +69,10 @@ def measure_merit(episode: Episode) -> float:
     return episode.highs[-1] if episode.highs[-1] and not episode.won else sum(episode.rewards)
 
 
-def find_imitation_bar(merits: Sequence[float]) -> float:
-    """Return the merit from which an episode is one of the best; the newest is last."""
+def find_imitation_bar(merits: Sequence[float], quantile: float = _BEST_QUANTILE) -> float:
+    """Return the higher of the recent merits' ``quantile`` and mean; the newest is last."""
     merits = merits[-RECENT_EPISODES:]
-    return max(float(np.quantile(merits, _BEST_QUANTILE)), float(np.mean(merits))) - 1e-6
+    return max(float(np.quantile(merits, quantile)), float(np.mean(merits))) - 1e-6
 
 
 def find_informative(episodes: Iterable[Episode]) -> set[str]:

@@ -22,7 +22,7 @@ _LATER = {
     "language_learner": ("linear_decay", "trained_layers"),
     "warm_start": ("random_play", "clear_lead", "adaptive_stop"),
     "teaching": ("fair_trial", "stop_early", "hindsight_episodes"),
-    "tuning": ("recurring_states", "seek_wins", "vary_arguments"),
+    "tuning": ("recurring_states", "seek_wins", "vary_arguments", "imitate_above_mean"),
     "frontier": (
         "grow_to",
         "direct_returns",

@@ -143,6 +143,26 @@ def test_the_policy_head_imitates_the_best_episodes_and_decides_between_equal_va
     assert player.count("a") < 20
 
 
+@pytest.mark.parametrize(
+    ("profile", "is_on", "favourite"),
+    [
+        (Profile(remembers=True), True, "a"),
+        (Profile(has_chance=True), True, "a"),
+        (Profile(remembers=True), False, "b"),
+        (Profile(), True, "b"),
+    ],
+)
+def test_policy_head_prefers_sure_wins_to_lucky_guesses(profile, is_on, favourite):
+    policy = policy_with(profile, imitate_above_mean=is_on)
+    careful = [episode("xy", "a", [0.9], terminated=True) for _ in range(8)]
+    guesses = [episode("xy", "b", [float(n < 5)], terminated=True) for n in range(8)]
+    policy.words.add(one.words(policy.view) for one in careful)
+    for _ in range(3):
+        learn(policy, careful + guesses)
+    prior = evaluate(policy).node.prior
+    assert max(prior, key=prior.get) == favourite
+
+
 def test_imitation_leaves_out_loops_and_what_follows_the_last_progress():
     played = episode("xyzywww", "abbaab", [1, -1, 1, 1, 0, 0])
     assert find_lessons(played, remembers=False) == {0: "a", 1: "a", 3: "a"}
