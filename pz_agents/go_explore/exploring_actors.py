@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 
 import numpy as np
 
 from pz_agents.acting.actor import Choice, Position, PriorActor
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.go_explore.actor import GraphActor
-from pz_agents.go_explore.explorer import state_of
+from pz_agents.go_explore.explorer import HORIZON, state_of
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.states import State
 from pz_agents.unizero.base_method import GraphCounts, SearchActor
@@ -22,7 +23,10 @@ _MOVE, _STAY = 0.5, 0.125
 
 
 class ExploringActor(GraphActor, PriorActor):
-    """Returns to a recorded state. From there the search plays, with novelty at its root."""
+    """Returns to a recorded state. From there the search plays, with novelty at its root.
+
+    With `prior_first`, the prior alone begins the first episode, so the graph has its route.
+    """
 
     def __init__(
         self,
@@ -36,17 +40,25 @@ class ExploringActor(GraphActor, PriorActor):
         PriorActor.__init__(self, search.texts, settings, settings.slots, prior)
         self.use_graph(graph, settings.exploring, env, returns=settings.exploring.returns)
         self._search, self._section = search, settings.exploring
+        self._prior_turns: dict[int, int] = {}  # by slot, the turn up to which the prior plays
 
     @property
     def commands(self) -> tuple[int, ...]:
         """The commands that its searches know."""
         return self._search.commands
 
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Choose where the episode returns to, or give it to the prior."""
+        super().begin(position, turns, stream)
+        is_first = self._explorers[position.slot].is_new
+        is_by_prior = is_first and self._section.prior_first and self._prior is not None
+        self._prior_turns[position.slot] = self.turn_limit if is_by_prior else 0
+
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
     ) -> list[Choice]:
-        """Return the next command of each return, and search for the others."""
-        choices = {
+        """Return the next command of the prior and of each return, and search for the others."""
+        choices = self._follow_prior(positions, streams) | {
             number: self._choice(position, command)
             for number, position in enumerate(positions)
             if (command := self._explorers[position.slot].recorded_command)
@@ -61,6 +73,22 @@ class ExploringActor(GraphActor, PriorActor):
         )
         choices.update(zip(rest, searched, strict=True))
         return [choices[number] for number in range(len(positions))]
+
+    def _follow_prior(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> dict[int, Choice]:
+        """Return the prior's favourite by the index of each position in which it plays alone."""
+        choices = {}
+        for number, (position, rng) in enumerate(zip(positions, streams, strict=True)):
+            turn, limit = position.moment.turn, self._prior_turns[position.slot]
+            if 0 < turn <= limit:
+                *_, gain = self._past[position.slot][-1]
+                if gain > 0:  # it extends the prior's turns, as it does those of an evaluation
+                    limit = self._prior_turns[position.slot] = max(limit, turn + HORIZON)
+            if turn < limit:
+                [choice] = PriorActor.choose(self, [position], [rng])
+                choices[number] = replace(choice, policy=np.zeros(len(position.commands)))
+        return choices
 
     def _measure_novelty(self, position: Position) -> GraphCounts:
         explorer = self._explorers[position.slot]

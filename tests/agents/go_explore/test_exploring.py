@@ -85,9 +85,10 @@ def settings(algorithm="unizero", **changes):
     return load_trainer(algorithm).Settings(**small | changes)
 
 
-def collect(folder, prior=None, **parts):
+def collect(folder, prior=None, env=LOCK, **parts):
     """Return a trainer after one step with few updates, and the step's episodes."""
-    with closing(LatentTrainer(settings(exploring=parts, max_updates=1), folder, None)) as trainer:
+    chosen = settings(env=env, exploring=parts, max_updates=1)
+    with closing(LatentTrainer(chosen, folder, None)) as trainer:
         if prior is not None:
             [game], build = trainer.games, trainer.latent.build_collecting_actor
             game.actor = build(game.env, explore=True, commands=(), prior=prior)
@@ -217,13 +218,38 @@ def test_backups_average_luck_join_episodes_and_prefer_the_shorter_way():
         assert [x.argmax() for x in backups.with_policies(segment).policy_target] == [best, 0]
 
 
+def prior_for_lock(nats):
+    def score_actions(moments):
+        return [ActionScores(nats * (np.arange(4) == CODE[x.turn])) for x in moments]
+
+    asked = SimpleNamespace(history=0, reasoning=False)
+    return SimpleNamespace(settings=asked, score_actions=score_actions)
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_prior_first_records_the_route_of_a_hesitant_prior(tmp_path, is_on):
+    parts = {"prior_first": is_on, "returns": False, "novelty": False}
+    trainer, episodes = collect(tmp_path, prior_for_lock(0.01), **parts)
+    assert [episode.reward for episode in episodes] == [10 * is_on] + [0] * (len(episodes) - 1)
+    [graph] = trainer.latent.method.graphs.values()
+    assert [end.state.score for end in graph.committed_ends] == [10] * is_on
+
+
+def test_prior_first_hands_over_to_the_search_50_turns_after_its_last_gain(tmp_path):
+    def visit_lair_once(moments):
+        wanted = ["west" if x.turn else "east" for x in moments]
+        lists = [np.array(x.commands) for x in moments]
+        return [ActionScores(1.0 * (a == b)) for a, b in zip(lists, wanted, strict=True)]
+
+    prior = prior_for_lock(0)
+    prior.score_actions = visit_lair_once
+    _, episodes = collect(tmp_path, prior, LAIR, prior_first=True, grow_to=53)
+    assert [len(x.search.visits) > 0 for x in episodes[0].choices] == [False] * 51 + [True] * 2
+
+
 def test_a_good_prior_finds_the_code_sooner_and_a_wrong_one_does_not_hide_it(tmp_path):
     def first_win(nats, **parts):
-        def score_actions(moments):
-            return [ActionScores(nats * (np.arange(4) == CODE[x.turn])) for x in moments]
-
-        asked = SimpleNamespace(history=0, reasoning=False)
-        prior = SimpleNamespace(settings=asked, score_actions=score_actions)
+        prior = prior_for_lock(nats)
         return [episode.reward for episode in collect(tmp_path, prior, **parts)[1]].index(10)
 
     assert 2 * first_win(9.0) < first_win(9.0, prior_power=0) < first_win(-9.0)
