@@ -1,4 +1,4 @@
-"""Compares PriorZero from rewards with and without `warm_start.clear_lead`.
+"""Adds `warm_start.clear_lead`, then `tuning.imitate_above_mean`, to PriorZero from rewards.
 
     python benchmarks/studies/first_win.py [GAME ...] [--seeds 44 45]
 
@@ -23,8 +23,8 @@ from pz_agents.training.run import draws_plots, settings_of, train
 from pz_envs.imports import collect_rarely
 
 RESULTS = Path(__file__).with_suffix(".jsonl")
-SOLVED = 90
-"""The percent of held-out episodes that solves a small game."""
+ARMS = {"Neither": (False, False), "Clear lead": (True, False), "Both": (True, True)}
+"""The values of the two settings. `recommended` has both."""
 
 SMALL_SEEDS, LARGE_SEEDS = (44, 45, 46, 47, 48), (44, 45, 46)
 SMALL = {name: GAMES[name] for name in ("Sandwich", "Mechanic", "Courier", "Taxi")}
@@ -38,45 +38,35 @@ LARGE: dict[str, dict[str, Any]] = {
 SCORED_SPLITS = {"ALFWorld": {"split": "valid_unseen"}}
 
 
-def measure(name: str, seed: int, clear_lead: bool, folder: Path) -> dict[str, Any]:
+def measure(name: str, seed: int, arm: str, folder: Path) -> dict[str, Any]:
     """Train in ``folder``, and return the run's line."""
+    clear_lead, above_mean = ARMS[arm]
     values = {"algorithm": "priorzero", "preset": "recommended", "language": "none", "seed": seed}
     values |= (SMALL | LARGE)[name] | {"warm_start": {"clear_lead": clear_lead}}
+    values |= {"tuning": {"imitate_above_mean": above_mean}}
     settings = settings_of(values | {"verdict_episodes": 0})
     began = time.process_time()
     train(settings, folder)
     seconds = round(time.process_time() - began)
     env_kwargs = {**settings.env_kwargs, **SCORED_SPLITS.get(name, {})}
     won = score(folder, settings.model_copy(update={"env_kwargs": env_kwargs}))
-    return {
-        "game": name,
-        "seed": seed,
-        "clear_lead": clear_lead,
-        "won": won,
-        "cpu_seconds": seconds,
-    }
+    return {"game": name, "seed": seed, "arm": arm, "won": won, "cpu_seconds": seconds}
 
 
-def read_scores(name: str, clear_lead: bool) -> dict[int, float]:
+def read_scores(name: str, arm: str) -> dict[int, float]:
     """Return the percent won of a game's stored runs, by seed."""
     runs = map(json.loads, RESULTS.read_text().splitlines() if RESULTS.exists() else ())
-    chosen = (run for run in runs if (run["game"], run["clear_lead"]) == (name, clear_lead))
+    chosen = (run for run in runs if (run["game"], run["arm"]) == (name, arm))
     return dict(sorted((run["seed"], run["won"]) for run in chosen))
 
 
 def print_table() -> None:
-    """Print a row for each game, with the seeds that both rules have."""
-    print("| Game | Seeds | Any lead | Solved | Clear lead | Solved |")
-    print("|---|---|---|---:|---|---:|")
+    """Print a row for each game, with the scores in the order of their seeds."""
+    print(f"| Game | {' | '.join(ARMS)} |")
+    print("|---" * (len(ARMS) + 1) + "|")
     for name in SMALL | LARGE:
-        arms = [read_scores(name, clear_lead) for clear_lead in (False, True)]
-        if seeds := [seed for seed in arms[0] if seed in arms[1]]:
-            cells = [name, ", ".join(map(str, seeds))]
-            for arm in arms:
-                solved = sum(arm[seed] >= SOLVED for seed in seeds)
-                cells.append(", ".join(f"{arm[seed]:.0f}" for seed in seeds))
-                cells.append(f"{solved} of {len(seeds)}" if name in SMALL else "")
-            print(f"| {' | '.join(cells)} |")
+        cells = [", ".join(f"{won:.0f}" for won in read_scores(name, arm).values()) for arm in ARMS]
+        print(f"| {name} | {' | '.join(cells)} |")
 
 
 def main() -> None:
@@ -91,10 +81,10 @@ def main() -> None:
         seeds = arguments.seeds
         if seeds is None:
             seeds = SMALL_SEEDS if name in SMALL else LARGE_SEEDS
-        for seed, clear_lead in itertools.product(seeds, (True, False)):
-            if seed not in read_scores(name, clear_lead):
+        for seed, arm in itertools.product(seeds, ARMS):
+            if seed not in read_scores(name, arm):
                 with tempfile.TemporaryDirectory() as folder, RESULTS.open("a") as results:
-                    print(json.dumps(measure(name, seed, clear_lead, Path(folder))), file=results)
+                    print(json.dumps(measure(name, seed, arm, Path(folder))), file=results)
     print_table()
 
 
