@@ -264,7 +264,7 @@ def _trained(
     reads, writes = _play(
         spec.model, attempts, settings.max_turns, settings.max_new_tokens, prompts
     )
-    if episode := estimate_tokens(spec):
+    if prompts is None and (episode := estimate_tokens(spec)):
         reads, writes = attempts * episode.prompts, attempts * episode.replies
     if isinstance(load_algorithm(spec.algorithm).defaults, RetryOptions):
         reads, writes = REFLECTION * reads, REFLECTION * writes

@@ -1,4 +1,4 @@
-"""The matrices' advantages and gradients against those of verl-agent's own functions.
+"""`alfworld-rl` and `webshop-rl`: their update against verl-agent's, their GPUs and their pages.
 
 `support/verl_agent.json` has synthetic batches, and what verl-agent returned for them in float64.
 """
@@ -13,12 +13,21 @@ import pytest
 import torch
 
 from pz_agents.algorithms.rows import rows_of
+from pz_agents.learner.memory import Machine
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.models import load_model
+from pz_agents.prompting.templated import TemplatedAgent
+from pz_agents.rollout import Limits
+from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.types import Sample, Step, Trajectory
+from pz_bench import report, runner
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
+from pz_bench.report.content.headline import first_table
+from pz_bench.runner.job import Need
+from pz_bench.runner.node import fit_jobs
 
 GOLDEN = json.loads((Path(__file__).parents[1] / "support" / "verl_agent.json").read_text())
 ON_THE_CPU = {"model": "tiny", "preset": "", "engines": 0, "workers": 0, "learner_ranks": 1}
@@ -128,3 +137,45 @@ def test_gradient_equals_verl_agents(update):
     assert (updater.log_probs.grad - gradient).abs().max() < 1e-5 * gradient.abs().max()
     entropy_gradient = np.array(expected["entropy_gradient"])[order]
     assert updater.entropies.grad[:, 1].numpy() == pytest.approx(entropy_gradient, rel=1e-5)
+
+
+@pytest.mark.parametrize(("size", "gpus"), [("1.5B", 2), ("1.5B", 8), ("7B", 4), ("7B", 8)])
+@pytest.mark.parametrize("game", ["alfworld", "webshop"])
+def test_cell_fits_the_gpus_with_the_same_update(game, size, gpus):
+    spec = expand(load_matrix(f"{game}-rl", [f"models=[Qwen/Qwen2.5-{size}-Instruct]"]))[0]
+    machine, settings = Machine.parse(f"{gpus}x80"), training_settings(spec)
+    job = runner.Job(spec, "", {"spec": {}}, "owed", trains=True, need=Need(ranks=8))
+    fit_jobs([job], machine)
+    assert (job.state, job.need.ranks, job.need.gpus) == ("owed", gpus, gpus)
+    started = add_default_engine(settings, machine)
+    assert started == job.memory.settings
+    assert started.identity() == settings.identity()
+
+
+def test_webshop_page_has_score_beside_success(make_cell):
+    matrix = load_matrix("webshop-rl")
+    cell = make_cell("a.py:A", "pz/WebShop-v0", [1, 0.5, 0.5, 0])
+    cell = replace(cell, metric="success", column_label="Success")
+    board = report.build([cell], "s", tables=matrix.tables, published=matrix.published)
+    table = first_table(board.select(board.parts[0]))
+    ours, theirs = ([cell.text for cell in row[2:]] for row in table.rows[:2])
+    assert (ours, theirs) == (["50.0", "25.0"], ["86.2 ± 2.6", "75.2 ± 3.8"])
+
+
+@pytest.mark.parametrize("ignores", [0.0, 1.0])
+def test_page_says_that_a_rule_ignores_the_penalty(make_cell, ignores):
+    cell = make_cell("grpo", "pz/NumberLine-v0", [1, 0], model="tiny", train={"steps": 1})
+    board = report.build([replace(cell, train_metrics={"last": {"ignores_penalty": ignores}})], "s")
+    assert ("ignores the penalty" in report.to_markdown(board)) == bool(ignores)
+
+
+def test_webshop_prompt_shows_pages_from_after_the_instruction():
+    prompt = load_matrix("webshop-rl").rows[0].protocol["prompt"] | {"sources": {"original": None}}
+    model = load_model("scripted:<think>So.</think><action>Search[shoes]</action>")
+    agent = TemplatedAgent(model, prompt, 0, 64, bare_commands=True)
+    shop = {"env_kwargs": {"observation_mode": "text"}, "limits": Limits(turns=2)}
+    [episode] = play_held_out(agent, "pz/WebShop-v0", 1, **shop)
+    text = model.decode(episode.steps[1].sample.prompt_ids)
+    assert "[Observation 1: ''Search'', Action 1: 'search[shoes]']" in text
+    assert "Turn 2: 'Back to Search' [SEP] 'Page 1" in text
+    assert "Commands: ['click[back to search]',\n" in text

@@ -107,3 +107,5 @@ def test_run_updates_by_turns_and_plays_on(tmp_path):
     assert (first["turns"], second["version"], second["ignores_penalty"]) == (12, 3, 0)
     assert [first["learning_rate"], second["learning_rate"]] == pytest.approx([1e-4, 5e-5])
     assert "well-formed 75%" in step_line(first | {"seconds": 1.0})
+    turn = read_metrics(tmp_path / "rollouts.jsonl")[0]["turns"][0]
+    assert turn["command"] == "wait" != turn["reply"]

@@ -95,6 +95,7 @@ MORE_LAYOUTS = {
     "choose": language("choose=true"),
     "choose whole": language("choose=whole"),
     "engine": language(ENGINE),
+    "engine of eight": language("engines=8 learner_ranks=8 colocate_all=true fit_gpus=true"),
     "engine lora": language(f"{ENGINE} lora_rank=4"),
     "ranks lora": language(f"{ENGINE} {KL} learner_ranks=0 lora_rank=4"),
     "ranks lora parked": language(f"{ENGINE} offload=true lora_rank=4"),
