@@ -16,7 +16,9 @@ from gymnasium.wrappers import TimeLimit
 from pz_envs import catalog
 from pz_envs._layers import list_wrappers
 from pz_envs._purpose import Request
+from pz_envs._records.splits import warn_once
 from pz_envs._wrapped import as_text_env
+from pz_envs.errors import ConfigError
 from pz_envs.families import EnvRow
 from pz_envs.textenv import TextEnv
 
@@ -47,7 +49,8 @@ def find_inner_metric(
 def find_turn_limit(env_id: str, kwargs: Mapping[str, Any] | None = None) -> int:
     """Return the turn limit of a game where the user gives none.
 
-    It is that of its row, or of the pz id in its wrappers. A foreign game's own limit raises it.
+    It is the game's ``default_max_turns``, else that of its row or of the pz id in its wrappers.
+    A foreign game's own limit raises it.
 
     Raises:
         ConfigError: there is no such id.
@@ -62,8 +65,39 @@ def find_turn_limit(env_id: str, kwargs: Mapping[str, Any] | None = None) -> int
 
 
 def find_declared_limit(env_id: str, kwargs: Mapping[str, Any]) -> int:
-    """Return the turns that a game's ``TimeLimit`` allows; 0 without one."""
-    return _find_limits(catalog.find(env_id), kwargs)[1]
+    """Return the turn limit that a game declares, also by a ``TimeLimit``; 0 if it has none."""
+    return _find_limits(catalog.find(env_id), kwargs)[1] or _count_turns(env_id, kwargs)
+
+
+def warn_of_short_limit(env_id: str, kwargs: Mapping[str, Any], turns: int) -> None:
+    """Warn if ``turns`` is the default of a family's game, and its arguments call for more."""
+    needed = _count_turns(env_id, kwargs)
+    if needed and turns == catalog.find(env_id).max_turns:
+        warn_once(
+            f"with these arguments {env_id} calls for {needed} turns, but its default turn limit "
+            f"is {turns}. To raise it: --max-turns {needed} in `eval`, elsewhere max_turns={needed}"
+        )
+
+
+def _count_turns(env_id: str, kwargs: Mapping[str, Any]) -> int:
+    """Return the turns that a family's game calls for with these arguments; 0: its default."""
+    with contextlib.suppress(ConfigError, TypeError):  # making the game reports a wrong argument
+        row = catalog.find(env_id)
+        count = catalog.find_family(row.family).count_turns
+        if count is not None and (turns := count({**row.kwargs, **kwargs})) > row.max_turns:
+            return turns
+    return 0
+
+
+def _needs_game(row: EnvRow) -> bool:
+    """Return whether only a game that was made shows its turn limit."""
+    return catalog._may_wrap(row) or isinstance(_read_class_limit(row), property)
+
+
+def _read_class_limit(row: EnvRow) -> Any:
+    """Return the ``default_max_turns`` of a user's class; None if it has none."""
+    make = catalog._factory(row) if catalog._is_users(row) else None
+    return getattr(getattr(make, "func", make), "default_max_turns", None)
 
 
 def _find_limits(row: EnvRow, kwargs: Mapping[str, Any]) -> tuple[int, int]:
@@ -77,9 +111,11 @@ def _find_limits(row: EnvRow, kwargs: Mapping[str, Any]) -> tuple[int, int]:
 def _read_limit(env_id: str, kwargs: str, edited: int) -> tuple[int, int]:
     row = catalog.find(env_id)
     with contextlib.suppress(Exception):  # foreign code: playing the game reports its fault
-        if catalog._may_wrap(row):
+        if _needs_game(row):
             with open_game(env_id, json.loads(kwargs)) as (env, request):
-                return _limit_of(row, env, request), _read_clock(env)
+                return _limit_of(row, env, request), _read_clock(env) or _read_default(env)
+        if turns := _read_class_limit(row):
+            return int(turns), int(turns)
     return row.max_turns, 0
 
 
@@ -101,7 +137,7 @@ class GameMaker:
         row = catalog.find(env_id)
         self.needs_game = False
         with contextlib.suppress(Exception):  # foreign code: making the game reports its fault
-            self.needs_game = catalog._may_wrap(row)
+            self.needs_game = _needs_game(row)
         self.turn_limit = row.max_turns if self.needs_game else find_turn_limit(env_id, kwargs)
 
     def __call__(self, env_id: str) -> TextEnv:
@@ -118,7 +154,11 @@ def _read_clock(env: gymnasium.Env[Any, Any]) -> int:
     return min((clock._max_episode_steps for clock in clocks), default=0)
 
 
+def _read_default(env: gymnasium.Env[Any, Any]) -> int:
+    return int(getattr(env.unwrapped, "default_max_turns", None) or 0)
+
+
 def _limit_of(row: EnvRow, env: gymnasium.Env[Any, Any], request: Request) -> int:
     if turns := _read_clock(env):
         return max(row.max_turns, turns)
-    return request.made.get(id(env.unwrapped), row).max_turns
+    return _read_default(env) or request.made.get(id(env.unwrapped), row).max_turns

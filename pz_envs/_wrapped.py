@@ -63,7 +63,14 @@ class WrappedEnv(TextEnv):
         inner = text_env(env)
         super().__init__(reply_format=inner.reply_format, render_mode=inner.render_mode)
         self._env = env
-        for name in ("family", "reply_tag", "can_snapshot", "can_copy", "task_range"):
+        for name in (
+            "family",
+            "reply_tag",
+            "can_snapshot",
+            "can_copy",
+            "task_range",
+            "weighs_tasks",
+        ):
             setattr(self, name, getattr(inner, name))
         vars(self)["fully_observed"] = inner.fully_observed
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})

@@ -347,7 +347,7 @@ def count_tasks(env_id: str, **kwargs: Any) -> int:
     if env.task_range is None:
         raise ConfigError(
             f"{env_id} makes a task of every seed, so it has no end of them: say how many episodes "
-            "in place of `all`"
+            "in place of `all`. A game with a list of tasks sets `task_range`"
         )
     return len(env.task_range)
 

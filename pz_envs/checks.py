@@ -31,6 +31,8 @@ from typing import Any, NamedTuple
 import gymnasium
 import numpy as np
 
+from pz_envs._advice import list_advice
+from pz_envs._legacy.added_fields import added_from
 from pz_envs._wrapped import as_text_env
 from pz_envs.catalog import find, make_env, make_wrapped, split_kwargs
 from pz_envs.errors import EnvError, PzError
@@ -77,14 +79,19 @@ _TRANSCRIPT_S = 120.0
 _CHECK_S = 900.0
 
 
+@added_from("advice")
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What was checked of which environment, what did not apply, and how long it took."""
+    """What was checked of which environment, what did not apply, and how long it took.
+
+    ``advice`` says what a user's game should declare; it breaks no rule.
+    """
 
     name: str
     passed: tuple[str, ...]
     skipped: tuple[str, ...]
     seconds: float
+    advice: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +135,9 @@ def check_env(env: str | Callable[[], TextEnv], *, seeds: tuple[int, ...] = (0, 
             raise EnvError(f"{subject.name} breaks the rule `{name}`: {error}") from error
         else:
             passed.append(name)
-    return Report(subject.name, tuple(passed), tuple(skipped), time.perf_counter() - started)
+    advice = tuple(list_advice(subject.env_id)) if subject.env_id else ()
+    seconds = time.perf_counter() - started
+    return Report(subject.name, tuple(passed), tuple(skipped), seconds, advice)
 
 
 class Verdict(NamedTuple):
@@ -157,8 +166,8 @@ def check_many(env_ids: Sequence[str], *, jobs: int) -> Iterator[Verdict]:
             return Verdict(env_id, None, str(error))
         finally:
             idle.put(worker)
-        passed, skipped = tuple(report["passed"]), tuple(report["skipped"])
-        return Verdict(env_id, Report(env_id, passed, skipped, report["seconds"]), "")
+        passed, skipped, advice = (tuple(report[key]) for key in ("passed", "skipped", "advice"))
+        return Verdict(env_id, Report(env_id, passed, skipped, report["seconds"], advice), "")
 
     pool = ThreadPoolExecutor(jobs)
     try:

@@ -447,6 +447,8 @@ def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> b
                 if skipped := [reason.partition(":")[0] for reason in report.skipped]:
                     rules += f". Not applicable: {', '.join(skipped)}"
                 console.print(printable(f"{env_id}: {rules} ({report.seconds:.1f} s)"))
+                for line in report.advice:
+                    console.print(printable(f"{env_id}: {line}."), style="yellow")
             progress.advance(task)
     shown = ("hold", "failed", "not here", "seconds")
     table = Table("family", *shown)

@@ -14,6 +14,7 @@ FAMILY = Family(
         "the hand is won (Blackjack)."
     ),
     position=7,
+    count_turns=lambda kwargs: 2 * kwargs.get("max_position", 0),  # as in RL4VLM's NumberLine
     # Where luck decides, the expert's score is the least that it ends with.
     rows=(
         EnvRow(

@@ -166,6 +166,7 @@ class JerichoEnv(InterpreterEnv):
     """
 
     family: ClassVar[str] = "jericho"
+    weighs_tasks = False
     _reset_options = ("expert",)
 
     def __init__(

@@ -79,6 +79,7 @@ class SokobanEnv(TextEnv):
     """
 
     family: ClassVar[str] = "sokoban"
+    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     fully_observed: ClassVar[bool] = True
 

@@ -50,6 +50,7 @@ class ExpressEnv(TextEnv):
     """
 
     family: ClassVar[str] = "twx"
+    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     can_copy = False
 

@@ -58,6 +58,7 @@ class VaultEnv(TextEnv):
     """
 
     family = "vault"
+    weighs_tasks = False
     can_snapshot = True
 
     def __init__(

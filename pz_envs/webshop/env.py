@@ -118,6 +118,7 @@ class WebShopEnv(TextEnv):
                 f"WebShop-1000 has only {len(self._range)} human goals in the split `{split}`. "
                 "For thousands of tasks, add goals=synthetic"
             )
+        self.weighs_tasks = draw == "faithful"
         self._sums = np.cumsum(self._goals.weights(self._range)) if draw == "faithful" else None
         self.task_range = self._range if draw == "uniform" else None
         self._name = f"webshop/{self._shop.name}/{goals}"
