@@ -8,6 +8,7 @@ from pz_agents import _legacy
 if TYPE_CHECKING:
     from pz_agents.algorithms import Algorithm
     from pz_agents.entrance import train
+    from pz_agents.evaluation.runs import evaluate
     from pz_agents.models import load_model
     from pz_agents.protocols import Agent
     from pz_agents.rollout.evaluate import play_held_out
@@ -15,11 +16,12 @@ if TYPE_CHECKING:
 
     __version__: str
 
-__all__ = ["Agent", "Algorithm", "load_agent", "load_model", "play_held_out", "train"]
+__all__ = ["Agent", "Algorithm", "evaluate", "load_agent", "load_model", "play_held_out", "train"]
 
 _MODULES = {
     "Agent": "protocols",
     "Algorithm": "algorithms",
+    "evaluate": "evaluation.runs",
     "load_agent": "sdk.loading",
     "load_model": "models",
     "play_held_out": "rollout.evaluate",

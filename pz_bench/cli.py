@@ -80,7 +80,7 @@ def _read_main_options(
         "run --matrix",
         "run --matrix tales --model openai:NAME@http://localhost:8000/v1",
         "run -a ./my_agent.py:MyAgent -e pz/Countdown-v0 -n 20",
-        "run -a runs/sokoban -a random -n 50",
+        "run -a runs/sokoban -a random --as-run",
         "run -a zeroshot --model tiny --data questions.csv",
     )
 )
@@ -121,6 +121,7 @@ def run(
     as_json: options.JsonOption = False,
     data: options.DataOption = None,
     details: options.DetailsOption = False,
+    as_run: options.AsRunOption = False,
 ) -> None:
     """Measure the pending cells and write the leaderboard.
 
@@ -142,6 +143,7 @@ def run(
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
         seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
+        as_run=as_run,
     )  # fmt: skip
     chosen = selection.matrix
     out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
@@ -203,6 +205,7 @@ def plan(
         str | None,
         typer.Option(metavar="MODEL", help="Rehearse with its tokenizer where one is missing."),
     ] = None,
+    as_run: options.AsRunOption = False,
 ) -> None:
     """Estimate what `run` would measure and what it would cost.
 
@@ -217,7 +220,7 @@ def plan(
     context.with_resource(assume_gpus(gpus))
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price, runs=runs,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, runs=runs, as_run=as_run,
     )  # fmt: skip
     print_plan(
         selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json, gpus=gpus,

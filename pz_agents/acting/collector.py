@@ -23,12 +23,13 @@ from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.acting.root_prior import Arrival, GameKind
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.config import EpisodeCount
+from pz_agents.policy_records.evaluation import evaluation_of_settings
 from pz_agents.policy_records.play import drop_task_draw
 from pz_agents.policy_records.trained_tasks import episode_key, task_key
-from pz_agents.rollout import Limits
 from pz_agents.rollout.activity import count_episode, count_turn, note_reward
 from pz_agents.rollout.episode import EnvSlot, Finished, InlineSlot, KeptSlots
-from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.rollout.evaluate import evaluate
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.types import Trajectory
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, InfraError
@@ -169,6 +170,12 @@ class Collector:
         """The commands that its searches know."""
         return self.actor.commands
 
+    @property
+    def evaluation(self) -> Evaluation:
+        """How held-out episodes are played now; the turn limit may have grown."""
+        turns = self.actor.turn_limit
+        return evaluation_of_settings(self._settings.resolved(), env=self.env, turns=turns)
+
     def close(self) -> None:
         """Close the environments."""
         self._collecting.close()
@@ -184,24 +191,20 @@ class Collector:
         self, actor: BaseActor, count: EpisodeCount | Sequence[int]
     ) -> list[Trajectory]:
         """Play the first ``count`` held-out episodes, or those of these numbers, in their order."""
-        settings, turns = self._settings, self.actor.turn_limit
-        agent = ActorAgent(actor.texts, lambda env: actor, slots=settings.slots)
-        env_kwargs = settings.env_kwargs
-        if count == "all":
-            env_kwargs = drop_task_draw(self.env, env_kwargs)
-        played = play_held_out(
-            agent,
-            self.env,
+        slots, evaluation = self._settings.slots, self.evaluation
+        finite_kwargs = drop_task_draw(self.env, evaluation.env_kwargs)
+        is_other_game = count == "all" and finite_kwargs != evaluation.env_kwargs
+        if is_other_game:
+            evaluation = evaluation.model_copy(update={"env_kwargs": finite_kwargs})
+        result = evaluate(
+            ActorAgent(actor.texts, lambda env: actor, slots=slots),
+            evaluation,
             count,
-            env_kwargs=env_kwargs,
-            # Only the turns end an episode, as while collecting.
-            limits=Limits(turns=turns, invalid_streak=turns, repeats=turns),
-            seed=settings.seed,
-            concurrency=settings.slots,
-            kept=self.held_out if env_kwargs == settings.env_kwargs else None,
+            concurrency=slots,
+            kept=None if is_other_game else self.held_out,
             together=True,  # a resumed run must number new texts in the same order
         )
-        return sorted(played, key=lambda trajectory: int(trajectory.key))
+        return list(result.episodes)
 
     def collect(
         self,

@@ -13,7 +13,7 @@ import numpy as np
 from pz_agents.acting.actor import Mode
 from pz_agents.acting.collector import PARTIAL_LISTS, Collector, MakeActor, mean, shows_score
 from pz_agents.acting.root_prior import RootPrior
-from pz_agents.rollout.failures import select_scored
+from pz_agents.rollout.failures import count_failed_as_worst, select_scored
 from pz_agents.training.user_functions import call_metrics
 from pz_agents.types import Trajectory, drop_untold, reached_limit
 
@@ -85,9 +85,7 @@ def _held_out_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
     # What was gained of the score, as in training: some environments reward other things too.
     has_score = shows_score(played[0].env_id, [episode.score for episode in played])
     gains = [episode.score if has_score else episode.reward for episode in scored]
-    is_whole = [episode.status == "ok" for episode in scored]
-    worst = min([0.0, *(gain for gain, ok in zip(gains, is_whole, strict=True) if ok)])
-    rewards = [gain if ok else worst for gain, ok in zip(gains, is_whole, strict=True)]
+    rewards = count_failed_as_worst(gains, scored)
     metrics = {
         "reward_mean": mean(rewards),
         "reward_max": max(rewards),

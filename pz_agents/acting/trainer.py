@@ -24,6 +24,7 @@ from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.policy_records.play import record_of_settings, write_play_record
 from pz_agents.rollout.episode import KeptSlots
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.ending import StopReason
 from pz_agents.training.progress import Stage
@@ -63,6 +64,10 @@ class CollectingTrainer(Trainer):
             find(env)
         if refusal := settings.explain_refusal():
             raise ConfigError(refusal)
+
+    def list_evaluations(self, settings: Any) -> list[Evaluation]:
+        """Return each game's evaluation."""
+        return [game.evaluation for game in self.games]
 
     def held_out_slots(self, env: str) -> KeptSlots | None:
         """Return the open environments of evaluations in ``env``."""

@@ -19,19 +19,20 @@ from rich.text import Text
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
 from pz_agents.commands.waiting import log_above
+from pz_agents.config.differences import spell_setting
 from pz_agents.methods import LEARN, method_name
-from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.calling import spell_make_env
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.checkpoint import FINISH
 from pz_agents.training.ending import advise_training_on, read_ending
 from pz_agents.training.metrics import describe_retries, epoch_text, last_evaluation, step_line
+from pz_agents.training.own_code import find_own_code
 from pz_agents.training.progress import describe_time_left, show_notice, show_status
 from pz_agents.training.resuming import find_decay
 from pz_agents.training.run_notes import WARNINGS, read_rollouts, read_warnings
 from pz_agents.training.spending import read_bill
 from pz_agents.training.steps import OnProgress
-from pz_agents.training.verdict import VERDICT, read_verdict
+from pz_agents.training.verdict import VERDICT, count_verdict_episodes, read_verdict
 from pz_agents.training.verdict.judge import explain_no_verdict
 from pz_envs._terminal import printable
 
@@ -40,6 +41,7 @@ PIPED_SECONDS = 20.0
 
 _TERMINAL_SECONDS = 2.0
 _BAR_WIDTH = 10
+_COMPARED_EPISODES = 50
 _IDLE_STEPS = 4
 """So many steps in a row without a usable group are shown; then every power of two."""
 
@@ -179,16 +181,19 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     run, agent = shlex.quote(str(folder)), getattr(settings, "agent", "zeroshot")
     if settings.algorithm == LEARN:  # the run's folder plays by itself
         agent = "zeroshot"
+    # pz finds a user's file by itself, but runs a program or a module only if it is named.
+    is_found = agent in BUILT_IN or find_own_code(agent, str(folder))
     if datasets := getattr(settings, "datasets", ()):
         flags = ["--data", datasets[0].path, *(() if agent == "zeroshot" else ("--agent", agent))]
         for name, value in getattr(settings, "agent_kwargs", {}).items():
             flags += ["--set", spell_setting(name, value)]
         yield "evaluate", f"pz-agents eval --model {run} {shlex.join(flags)}"
     else:
-        in_agent = f" -a {shlex.quote(agent)} -e {shlex.quote(settings.env)}"
-        yield "watch", f"pz-bench view {run}{'' if agent in BUILT_IN else in_agent}"
-        own = f"{shlex.quote(agent)} --model {run} -e {shlex.quote(settings.env)}"
-        yield "compare", f"pz-bench run -a {run if agent in BUILT_IN else own} -a random -n 50"
+        named = "" if is_found else f" -a {shlex.quote(agent)}"
+        yield "watch", f"pz-bench view {run}{named} --as-run"
+        player = run if is_found else f"{shlex.quote(agent)} --model {run}"
+        count = count_verdict_episodes(str(folder)) or _COMPARED_EPISODES
+        yield "compare", f"pz-bench run -a {player} -a random -n {count} --as-run"
     if getattr(settings, "warm_start", None) and (folder / "policy/language").is_dir():
         yield "the model", f"pz-agents eval --agent {run} --set mode=zeroshot"
         flags = ["--algorithm", "grpo", "--preset", "recommended", "--out", f"{folder}-grpo"]
@@ -196,6 +201,10 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     elif not (find_decay(settings) or (folder / FINISH).exists()):
         words = advise_training_on(settings, read_ending(folder, settings), str(folder))
         yield "train on", shlex.join(words)
+    if not (datasets and imitates(settings.algorithm)):
+        options = "" if is_found else f", agent={agent!r}"
+        options += f", env={settings.env!r}" if getattr(settings, "envs", ()) else ""
+        yield "its score", f"print(pz_agents.evaluate({str(folder)!r}{options}))"
     if agent in BUILT_IN:
         yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r})"
         if not datasets:

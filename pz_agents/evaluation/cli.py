@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -24,9 +26,9 @@ from pz_agents.commands.shared import (
 
 if TYPE_CHECKING:
     from pz_agents.data.mixture import Mixture
-    from pz_agents.evaluation.plan import PlayPlan
-    from pz_agents.policy_records.play import PlayRecord
+    from pz_agents.evaluation.plan import Policy
     from pz_agents.protocols import Agent
+    from pz_agents.rollout.evaluation import Evaluation
     from pz_agents.types import Trajectory
 
 _SLOTS = 64
@@ -65,7 +67,10 @@ def evaluate(
             "-n", metavar="N|all", help="Episodes; all: each task once. [default: 10; --data: all]"
         ),
     ] = None,
-    seed: Annotated[int, typer.Option(help="Decides the agent's randomness.", min=0)] = 0,
+    seed: Annotated[
+        int | None,
+        typer.Option(help="Decides the agent's randomness. [default: the run's, else 0]", min=0),
+    ] = None,
     max_turns: Annotated[
         int | None,
         typer.Option(help="Most turns of an episode. [default: the run's, else the game's]", min=1),
@@ -92,17 +97,15 @@ def evaluate(
 
     A trained model plays as in its run's evaluations, unless an option says otherwise.
     """
-    from pz_agents.algorithms import TRAINERS
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.data import QUESTIONS_ENV
     from pz_agents.data.own_files import describe_split
-    from pz_agents.evaluation.plan import default_env, find_record, find_trainer, plan_play
-    from pz_agents.evaluation.trained import run_agent
+    from pz_agents.evaluation.plan import default_env, plan_evaluation
+    from pz_agents.evaluation.trained import load_player
+    from pz_agents.models import load_model
     from pz_agents.models.bundled_tasks import describe_unfit_model
-    from pz_agents.policy_records.runs import read_run_settings
     from pz_agents.rollout.loop import plays_one_at_a_time
     from pz_agents.sdk.changes import describe_change, watch_changes
-    from pz_agents.sdk.loading import is_run, needs_model
     from pz_envs.catalog import find
     from pz_envs.errors import ConfigError
 
@@ -116,55 +119,92 @@ def evaluate(
             "--env ID --preset recommended",
             err=True,
         )
-    if is_run(agent):
-        run, model = read_run_settings(agent) or {}, agent
-        agent = run["algorithm"] if run["algorithm"] in TRAINERS else run_agent(model)
-        kwargs = {**run.get("agent_kwargs", {}), **kwargs}
-    if data is None and "folder" not in kwargs and (trainer := find_trainer(agent, model)):
-        agent, kwargs = trainer, {**kwargs, "folder": model}
-    policy, record = find_record(agent, model, kwargs)
-    env = find(QUESTIONS_ENV if data is not None else env or default_env(record, policy)).id
-    count = _read_count(episodes if episodes is not None else "10" if data is None else "all")
-    plan = plan_play(
-        policy,
-        record.with_finite_tasks() if episodes == "all" else record,
-        agent=agent,
-        env=env,
-        agent_kwargs=kwargs,
-        env_kwargs=env_kwargs if data is None else {**env_kwargs, "path": data},
-        max_turns=max_turns,
-    )
+    policy = _find_policy(agent, model, kwargs, is_on_file=data is not None)
+    if episodes == "all":
+        policy = replace(policy, record=policy.record.with_finite_tasks())
     if data is not None:
-        from pz_agents.data.evaluation import plan_evaluation
+        env, env_kwargs = QUESTIONS_ENV, {**env_kwargs, "path": data}
+    row = find(env or default_env(policy.record, policy.name))
+    count = _read_count(episodes if episodes is not None else "10" if data is None else "all")
+    evaluation = plan_evaluation(policy, row.id, row.max_turns, kwargs, env_kwargs)
+    given = {
+        name: value for name, value in (("turns", max_turns), ("seed", seed)) if value is not None
+    }
+    evaluation = evaluation.model_copy(update=given)
+    has_model = bool(policy.name) and not policy.is_method
+    if data is not None:
+        from pz_agents.data import evaluation as on_file
 
-        planned = plan_evaluation(model if needs_model(agent) else None, plan.env_kwargs)
+        planned = on_file.plan_evaluation(policy.name if has_model else None, evaluation.env_kwargs)
         say("\n".join(planned.lines), err=True)
         if planned.chats is not None:
-            _measure_loss(model, planned.chats, count or len(planned.chats), as_json)
+            _measure_loss(policy.name or model, planned.chats, count or len(planned.chats), as_json)
             return
-    elif (note := describe_split(env, plan.env_kwargs)) is not None:
+    elif (note := describe_split(row.id, evaluation.env_kwargs)) is not None:
         say(note.text, err=True)
-    for line in plan.lines:
+    for line in _describe_play(policy, evaluation, {*kwargs, *env_kwargs, *given}):
         say(line, err=True)
-    if unfit := describe_unfit_model(policy, env, plan.env_kwargs):
+    if unfit := describe_unfit_model(policy.name, row.id, evaluation.env_kwargs):
         say(f"warning: {unfit}", err=True)
+    has_limit = bool(max_turns or policy.record.in_env(row.id).max_turns)
     asks_for_batches = concurrency is not None and concurrency > 1
     concurrency = concurrency or _default_concurrency(model)
     with _meter(max_usd, prices or ()):
-        slots = max(concurrency, _SLOTS)
-        player = _load_player(agent, model, record, plan, kwargs, slots)
-        if agent == "tools" and (names := getattr(player, "tool_names", ())):
+        room = {"slots": max(concurrency, _SLOTS)} if policy.is_method else {}
+        loaded = load_model(policy.name) if has_model else None
+        player = load_player(policy, evaluation, loaded, **room)
+        if policy.agent == "tools" and (names := getattr(player, "tool_names", ())):
             say(f"tools: {', '.join(names)}", err=True)
         if asks_for_batches and plays_one_at_a_time(player):
             say(f"warning: {_ONE_AT_A_TIME}", err=True)
         watched = watch_changes(player, getattr(player, "model", None))
-        played = _play(watched, env, count, plan, seed=seed, concurrency=concurrency)
-    _report(played, policy, as_json)
+        played = _play(watched, evaluation, count, concurrency, has_limit=has_limit)
+    _report(played, policy.name, as_json)
     with interruptible():
         if change := describe_change(watched):
             say(f"warning: {change}", err=True)
     if any(episode.status == "failed" for episode in played):
         raise typer.Exit(1)
+
+
+def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: bool) -> Policy:
+    """Return the policy that ``--agent`` and ``--model`` name; a `folder` leaves ``kwargs``."""
+    from pz_agents.algorithms import TRAINERS
+    from pz_agents.evaluation.plan import find_run_policy, find_trainer, read_policy
+    from pz_agents.sdk.loading import is_run, needs_model
+
+    if is_run(agent):
+        return find_run_policy(agent)
+    if agent in TRAINERS and "folder" in kwargs:
+        return read_policy(agent, str(kwargs.pop("folder")))
+    if not is_on_file and (trainer := find_trainer(agent, model)):
+        return read_policy(trainer, model)
+    return read_policy(agent, model if agent not in TRAINERS and needs_model(agent) else None)
+
+
+def _describe_play(policy: Policy, evaluation: Evaluation, given: Set[str]) -> Iterator[str]:
+    """Yield what the policy's run has decided, and where the user's options differ from it."""
+    from pz_agents.config.differences import describe_other_play, spell_setting
+    from pz_agents.evaluation.plan import compare_with_run
+
+    name, run = policy.name, policy.run
+    inherited = {**evaluation.decoding, **evaluation.agent_kwargs, **evaluation.env_kwargs}
+    if "turns" not in given and policy.record.in_env(evaluation.env).max_turns:
+        inherited["max_turns"] = evaluation.turns
+    if evaluation.seed:
+        inherited["seed"] = evaluation.seed
+    if taken := [spell_setting(*pair) for pair in inherited.items() if pair[0] not in given]:
+        yield f"{name} plays as in its run: {' '.join(taken)}"
+    if inherited.get("instruction") == "" and "instruction" not in given:
+        yield f"{name} learned its rows without an instruction, so it is asked without one"
+    if run and policy.agent == "zeroshot" and not policy.is_runs_agent:
+        # Code that a run names is run only on request.
+        settings = (spell_setting(*pair) for pair in run.get("agent_kwargs", {}).items())
+        flags = ["--agent", run["agent"], *(word for text in settings for word in ("--set", text))]
+        yield f"{name} was trained in another agent. To play it: {shlex.join(flags)}"
+    unpaid = evaluation.model_copy(update={"reward_function": ""})
+    if differences := compare_with_run(policy, unpaid):
+        yield describe_other_play(name, differences)
 
 
 @contextlib.contextmanager
@@ -218,87 +258,42 @@ def _measure_loss(model: str, chats: Mixture, count: int, as_json: bool) -> None
     _say_overlap(model, (chat_key(chat.messages) for chat in rows))
 
 
-def _load_player(
-    agent: str,
-    spec: str,
-    record: PlayRecord,
-    plan: PlayPlan,
-    given: Mapping[str, Any],
-    slots: int,
-) -> Agent:
-    from pz_agents.algorithms import TRAINERS
-    from pz_agents.evaluation.trained import load_trained
-    from pz_agents.models import load_model
-    from pz_agents.policy_records.runs import read_run_settings
-    from pz_agents.sdk.loading import agent_names, load_agent, needs_model
-    from pz_agents.sdk.trainee import load_trainee
-
-    kwargs = plan.agent_kwargs
-    if agent in TRAINERS and "folder" in kwargs:
-        kwargs = {"slots": slots, **kwargs}
-        stored = read_run_settings(str(kwargs["folder"])) or {}
-        # The agent `priorzero` has only the latent model's arguments.
-        if agent not in agent_names() or (
-            agent == "priorzero" and stored.get("world_model") == "text"
-        ):
-            return load_trained(**kwargs)
-    model = load_model(spec) if needs_model(agent) else None
-    if model is not None and record.precision is not None:
-        from pz_agents.llm_rl.collector import take_precision
-
-        take_precision(model, record)
-    if model is not None and plan.trainee_play is not None:
-        trainee: Agent = load_trainee(agent, model, plan.trainee_play, kwargs)
-        return trainee
-    is_inherited = kwargs.get("choose") is True and "choose" not in given
-    if is_inherited and not getattr(model, "can_choose", False):
-        say(f"{spec} cannot choose token by token as its run did: replies are free", err=True)
-        kwargs = {**kwargs, "choose": False}
-    return load_agent(agent, model=model, kwargs=kwargs)
-
-
 def _play(
-    player: Agent, env: str, count: int | None, plan: PlayPlan, *, seed: int, concurrency: int
+    player: Agent, evaluation: Evaluation, count: int | None, concurrency: int, *, has_limit: bool
 ) -> list[Trajectory]:
+    """Play ``evaluation``; unless it ``has_limit``, with the turn limit that the game shows."""
     from pz_agents.evaluation.progress import Progress
     from pz_agents.prompting.agents import ZeroShot
     from pz_agents.protocols import PlaysEpisodes
-    from pz_agents.rollout import Limits
     from pz_agents.rollout.episode import KeptSlots
-    from pz_agents.rollout.evaluate import held_out_kwargs, play_held_out
+    from pz_agents.rollout.evaluate import held_out_kwargs, play_evaluation
     from pz_agents.sdk.changes import ChangeWatch
     from pz_envs._inspection import GameMaker
     from pz_envs.catalog import count_tasks
 
-    count = count or count_tasks(env, **plan.env_kwargs)
+    env, env_kwargs = evaluation.env, evaluation.env_kwargs
+    count = count or count_tasks(env, **env_kwargs)
     progress, played = Progress(count), []
     agent = player.watched if isinstance(player, ChangeWatch) else player
     if isinstance(agent, ZeroShot):
         agent._on_action = progress.add_action
-    make = GameMaker(env, "eval", held_out_kwargs(player, env, plan.env_kwargs, concurrency))
+    make = GameMaker(env, "eval", held_out_kwargs(player, env, env_kwargs, concurrency))
     with interruptible(), contextlib.closing(KeptSlots()) as kept:
-        if make.needs_game and not plan.max_turns:
+        if make.needs_game and not has_limit:
             kept.open(make, env)
             if isinstance(player, PlaysEpisodes):  # it makes its own games
                 kept.close()
-        turns = plan.max_turns or make.turn_limit
-        # A trained folder plays as in its run, where only the turns end an episode.
-        is_trained = "folder" in plan.agent_kwargs
-        streaks = {"invalid_streak": turns, "repeats": turns} if is_trained else {}
-        options: dict[str, Any] = {
-            "limits": Limits(turns=turns, **streaks),
-            "seed": seed,
-            "kept": kept,
-        }
+        if not has_limit:
+            evaluation = evaluation.model_copy(update={"turns": make.turn_limit})
         try:
-            for episode in play_held_out(
-                player, env, count, make=make, concurrency=concurrency, **options
+            for episode in play_evaluation(
+                player, evaluation, count, make=make, concurrency=concurrency, kept=kept
             ):
                 played.append(episode)
                 progress.add_episode()
         finally:
             progress.clear()
-    _say_turn_limit(played, turns)
+    _say_turn_limit(played, evaluation.turns)
     return played
 
 

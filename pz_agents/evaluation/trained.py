@@ -1,19 +1,26 @@
-"""The agent of a trained run, whatever its method: what ``load_agent`` returns for a folder."""
+"""Loads the agent that plays an evaluation, whatever its method and whoever asks for it."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, find_trainer
-from pz_agents.evaluation.plan import _find_own_file, accepted_kwargs
+from pz_agents.data import QUESTIONS_ENV
+from pz_agents.evaluation.plan import (
+    Policy,
+    check_tools,
+    find_run_policy,
+    plan_evaluation,
+)
 from pz_agents.methods import LEARN
 from pz_agents.models import load_model
-from pz_agents.policy_records.play import read_play_record, record_of_settings
 from pz_agents.policy_records.runs import read_run_settings
-from pz_agents.sdk.calling import CallableAgent, get_episodes
-from pz_agents.sdk.loading import BUILT_IN, agent_names, load_agent
+from pz_agents.rollout.evaluation import Evaluation, LoadedRun
+from pz_agents.sdk.calling import CallableAgent
+from pz_agents.sdk.loading import agent_names, load_agent
+from pz_agents.training.own_code import find_own_code, find_own_file
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -28,8 +35,41 @@ def names_run(name: str) -> bool:
     )
 
 
+def load_player(
+    policy: Policy, evaluation: Evaluation, model: LanguageModel | None = None, **options: Any
+) -> Agent:
+    """Return the agent that plays ``evaluation`` with ``policy``.
+
+    Args:
+        policy: who plays.
+        evaluation: has the agent's decoding and arguments.
+        model: the policy's language model; None for an agent without one.
+        **options: further arguments of the agent that move no score, such as ``slots``.
+
+    Raises:
+        ConfigError: a method's agent does not take an argument, or needs code that is not named.
+    """
+    decoding, kwargs = dict(evaluation.decoding), {**options, **evaluation.agent_kwargs}
+    if policy.is_method:
+        return _load_method(policy, kwargs)
+    if model is not None and policy.record.precision is not None:
+        from pz_agents.llm_rl.collector import take_precision
+
+        take_precision(model, policy.record)
+    is_inherited = decoding.get("choose") is True and "choose" not in kwargs
+    if is_inherited and not getattr(model, "can_choose", False):
+        warn_once(f"{policy.name} cannot choose token by token as its run did: replies are free")
+        decoding["choose"] = False
+    if model is not None and policy.is_runs_agent:
+        from pz_agents.sdk.trainee import load_trainee
+
+        trainee: Agent = load_trainee(policy.agent, model, decoding, kwargs)
+        return trainee
+    return load_agent(policy.agent, model=model, kwargs=decoding | kwargs)
+
+
 def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any) -> Agent:
-    """Return the agent that plays as the run in ``folder`` did in its evaluations.
+    """Return the agent that plays as the run in ``folder`` did: ``load_agent`` of a folder.
 
     Args:
         folder: of a run, its policy or a checkpoint.
@@ -40,34 +80,47 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
         ConfigError: the folder holds no run, the agent does not take an argument, or the run
             played in a user's agent. Code that a run names is run only on request.
     """
-    settings = read_run_settings(folder)
-    if settings is None:
-        raise ConfigError(f"{folder} holds no run. Name a folder that was given to --out")
-    if settings["algorithm"] in TRAINERS:
-        agent = _load_player(folder, settings, kwargs)
-    else:
-        agent = _load_language_agent(folder, settings, model, kwargs)
+    from pz_agents.sdk.trainee import RecordedAgent
+
+    policy = find_run_policy(folder)
+    check_tools(policy, kwargs, takes_own_file=False)
+    if not policy.is_method:
+        model = model or load_model(folder)
+    games = policy.record.environments
+    agent = load_player(
+        policy, plan_evaluation(policy, next(iter(games), QUESTIONS_ENV), 1, kwargs), model
+    )
+    if isinstance(agent, RecordedAgent):  # its model keeps the run's decoding without the recorder
+        agent = agent._agent
     if isinstance(agent, CallableAgent):
-        # Without its algorithm, since a user's file is not run.
-        games = record_of_settings({**settings, "algorithm": ""}).environments
-        get_episodes(agent).run_kwargs = {env: play.env_kwargs for env, play in games.items()}
+        evaluations = tuple(plan_evaluation(policy, env, 1) for env in games)
+        agent.loaded_run = LoadedRun(folder, evaluations, kwargs)
     return agent
 
 
-def _load_player(folder: str, settings: Mapping[str, Any], kwargs: dict[str, Any]) -> Agent:
-    trainer = find_trainer(settings)
-    if settings["algorithm"] == LEARN and "agent" not in kwargs:
+def _load_method(policy: Policy, kwargs: dict[str, Any]) -> Agent:
+    folder, run = policy.name, policy.run
+    if run.get("algorithm") == LEARN and "agent" not in kwargs:
         kwargs["agent"] = find_learner(folder)
         if kwargs["agent"] is None:
             what = f"the agent that learned in {folder}"
-            raise _not_requested(what, "agent", str(settings.get("agent")))
+            raise _not_requested(what, "agent", str(run.get("agent")))
+    # The agent `priorzero` has only the latent model's options.
+    is_own = policy.agent == run.get("algorithm") or (policy.agent, run.get("world_model")) == (
+        "priorzero",
+        "text",
+    )
+    if not is_own and policy.agent in agent_names():  # such as `unizero` with a run of PriorZero
+        return load_agent(policy.agent, kwargs={"folder": folder, **kwargs})
+    if not run:
+        raise ConfigError(f"{folder} holds no run. Name a folder that was given to --out")
     for part in ("reader", "root_policy"):
-        if ":" in (name := str(settings.get(part))) and part not in kwargs:
-            kwargs[part] = _find_own_file(name, folder)
+        if ":" in (name := str(run.get(part))) and part not in kwargs:
+            kwargs[part] = find_own_file(name, folder)
             if kwargs[part] is None:
                 raise _not_requested(f"the {part} of {folder}", part, name)
     try:
-        agent: Agent = trainer.player(Path(folder).expanduser(), **kwargs)
+        agent: Agent = find_trainer(run).player(Path(folder).expanduser(), **kwargs)
     except TypeError as error:
         if not any(f"'{name}'" in str(error) for name in kwargs):
             raise
@@ -88,41 +141,4 @@ def find_learner(folder: str) -> str | None:
     agent = str(settings.get("agent"))
     if settings.get("algorithm") != LEARN:
         return None
-    if agent in agent_names():
-        return agent
-    name = _find_own_file(f"{agent}:" if agent.endswith(".py") else agent, folder)
-    return name and name.removesuffix(":")
-
-
-def run_agent(folder: str) -> str:
-    """Return the built-in agent in which the language model of a run was trained.
-
-    Raises:
-        ConfigError: it is a user's.
-    """
-    agent = str((read_run_settings(folder) or {}).get("agent", "zeroshot"))
-    if agent not in BUILT_IN:
-        raise ConfigError(
-            f"{folder} was trained in the agent {agent}. Name that agent, with the run as its "
-            f"model: --agent {agent} --model {folder}"
-        )
-    return agent
-
-
-def _load_language_agent(
-    folder: str, settings: Mapping[str, Any], model: LanguageModel | None, kwargs: dict[str, Any]
-) -> Agent:
-    from pz_agents.llm_rl.collector import take_precision
-
-    agent = run_agent(folder)
-    if (tools := settings.get("agent_kwargs", {}).get("tools")) and "tools" not in kwargs:
-        raise ConfigError(
-            f"{folder} was trained with the tools {tools}. Their code is run only on request: "
-            "give the agent the option `tools`, e.g. --set tools=./my_tools.py"
-        )
-    record, model = read_play_record(folder), model or load_model(folder)
-    if record.precision is not None:
-        take_precision(model, record)
-    recorded = record.agent_kwargs(on_file=bool(record.files), evaluation=True)
-    arguments = accepted_kwargs(agent, recorded) | settings.get("agent_kwargs", {})
-    return load_agent(agent, model=model, kwargs=arguments | kwargs)
+    return agent if agent in agent_names() else find_own_code(agent, folder)

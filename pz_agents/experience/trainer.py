@@ -28,11 +28,13 @@ from pz_agents._user_code import is_pz_module
 from pz_agents.cluster.registrations import name_registrations, register_games
 from pz_agents.errors import AgentError
 from pz_agents.models import load_model
+from pz_agents.policy_records.evaluation import evaluation_of_settings
 from pz_agents.policy_records.trained_tasks import episode_key
-from pz_agents.rollout import EpisodeSpec, Limits, run_episodes, store
+from pz_agents.rollout import EpisodeSpec, run_episodes, store
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots, MakeEnv
-from pz_agents.rollout.evaluate import play_held_out, summarize
+from pz_agents.rollout.evaluate import evaluate, summarize
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.runtime import open_runtime
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent, Learner
@@ -223,6 +225,10 @@ class LearnTrainer(Trainer):
         """Play test tasks with the frozen agent."""
         return self._play_tests(self._state.folder, numbers)
 
+    def list_evaluations(self, settings: Any) -> list[Evaluation]:
+        """Return how the test tasks are played."""
+        return [evaluation_of_settings(settings.resolved(), env=catalog.find(settings.env).id)]
+
     def keep_start(self) -> bool:
         """Copy the agent's first state into the run's folder."""
         shutil.rmtree(self._start, ignore_errors=True)
@@ -303,12 +309,18 @@ class LearnTrainer(Trainer):
 
     def _play(self, name: str, seeds: Sequence[int], *, training: bool) -> list[Trajectory]:
         """Play tasks of the training split, and return the episodes in the order of ``seeds``."""
+        settings = self.settings
         agent = self._learner.freeze(self._state.folder, training=training)
-        specs = [EpisodeSpec(f"{name}/{n}", self.settings.env, s) for n, s in enumerate(seeds)]
+        specs = [EpisodeSpec(f"{name}/{n}", settings.env, s) for n, s in enumerate(seeds)]
         if training and self._watch is None:
             self._watch = SharingWatch(agent)
-        options = _play_options(self.settings)
-        with seed_global_generators(self.settings.seed, name):
+        limits = evaluation_of_settings(settings.resolved()).limits
+        options: dict[str, Any] = {
+            "limits": limits,
+            "seed": settings.seed,
+            "concurrency": settings.concurrency,
+        }
+        with seed_global_generators(settings.seed, name):
             played = run_episodes(agent, specs, make_env=self._make_env, kept=self._kept, **options)
             by_key = {episode.key: episode for episode in played}
         return [by_key[spec.key] for spec in specs]
@@ -339,15 +351,9 @@ class _Tester:
 def _play_tests(
     agent: FrozenAgent, settings: LearnSettings, numbers: Sequence[int]
 ) -> list[Trajectory]:
-    options = {"env_kwargs": settings.env_kwargs, **_play_options(settings)}
+    evaluation = evaluation_of_settings(settings.resolved())
     with seed_global_generators(settings.seed, "test"):
-        return list(play_held_out(agent, settings.env, numbers, **options))
-
-
-def _play_options(settings: LearnSettings) -> dict[str, Any]:
-    turns = settings.max_turns
-    limits = Limits(turns=turns, invalid_streak=turns, repeats=turns)
-    return {"limits": limits, "seed": settings.seed, "concurrency": settings.concurrency}
+        return list(evaluate(agent, evaluation, numbers, concurrency=settings.concurrency).episodes)
 
 
 def _load_learner(settings: Mapping[str, Any]) -> Learner:

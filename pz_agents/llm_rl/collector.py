@@ -23,7 +23,7 @@ from pz_agents.data.env import DataEnv, Questions
 from pz_agents.data.mixture import ORDERED, Mixture, Split, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
-from pz_agents.llm_rl.environments import RunEnv, deal_task, list_environments
+from pz_agents.llm_rl.environments import RunEnv, deal_task, evaluation_in, list_environments
 from pz_agents.llm_rl.episode_metrics import episode_metrics
 from pz_agents.llm_rl.returns import Returns, check_returns
 from pz_agents.llm_rl.run_state import RunState
@@ -32,7 +32,7 @@ from pz_agents.prompting.reflect_retry import RetryOptions
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots
-from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, play_held_out, summarize
+from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, evaluate, summarize
 from pz_agents.rollout.request_log import floor_stopped
 from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import load_agent
@@ -126,7 +126,7 @@ class Player:
         record = self.make_record() if evaluation else self.record
         play = record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
         load = partial(self.state.load_agent, training=not evaluation)
-        agent = load_run_agent(self.settings, self.policy, play, load)
+        agent = load_run_agent(self.settings, self.policy, play, load, evaluation=evaluation)
         if self.settings.agent == "tools":
             agent.notes_environments = bool(self.settings.reward_function)
         return agent
@@ -289,19 +289,16 @@ class Player:
         own_data = settings.env == DATA_ENV
         for index, environment in enumerate(self.environments):
             first = index * MAX_EPISODES
-            episodes = play_held_out(
+            result = evaluate(
                 agent,
-                environment.row.id,
+                evaluation_in(settings, environment),
                 [number - first for number in numbers if 0 <= number - first < MAX_EPISODES],
-                env_kwargs=environment.env_kwargs,
-                limits=self._make_limits(environment),
-                seed=settings.seed,
                 concurrency=min(settings.concurrency, max(len(numbers), 1)),
                 together=self._together,
                 make=self._make_env("eval", environment) if own_data else None,
                 first_seed=ORDERED if own_data else None,
             )
-            played += [replace(item, key=str(first + int(item.key))) for item in episodes]
+            played += [replace(item, key=str(first + int(item.key))) for item in result.episodes]
         return played
 
     def _count_held_out(self, episodes: int | Literal["all"], environment: RunEnv) -> int:
@@ -385,11 +382,13 @@ def load_run_agent(
     model: Any,
     play: Mapping[str, Any],
     load: Callable[..., Any] = load_agent,
+    *,
+    evaluation: bool = False,
 ) -> Any:
     """Return the run's agent with ``model``; ``play`` is how its record says that it plays."""
     from pz_agents.sdk.trainee import load_trainee
 
-    records = not needs_prompted_agent(settings)
+    records = evaluation or not needs_prompted_agent(settings)
     kwargs = settings.agent_kwargs
     return load_trainee(settings.agent, model, play, kwargs, records=records, load=load)
 

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from pz_agents.data.env import env_row
+from pz_agents.policy_records.evaluation import evaluation_of_settings
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.training.settings import EnvShare, TrainSettings
 from pz_envs._records.splits import warn_once
 from pz_envs.families import EnvRow
@@ -64,6 +66,16 @@ def list_environments(settings: TrainSettings) -> list[RunEnv]:
                 "another value. To train on both, list both in `envs`"
             )
     return environments
+
+
+def evaluation_in(settings: TrainSettings, environment: RunEnv) -> Evaluation:
+    """Return how a run plays the held-out episodes of one of its environments."""
+    return evaluation_of_settings(
+        settings.resolved(),
+        env=environment.row.id,
+        env_kwargs=environment.env_kwargs,
+        turns=environment.max_turns,
+    )
 
 
 def deal_task(weights: Sequence[float], batch: int, place: int, tasks: int) -> int:

@@ -37,10 +37,11 @@ from pz_agents.models.files.hub import is_offline
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template, find_template
 from pz_agents.protocols import Agent
-from pz_agents.rollout import Limits, RolloutContext, Task
+from pz_agents.rollout import RolloutContext, Task
 from pz_agents.rollout.capacity import find_capacity
 from pz_agents.rollout.episode import EpisodeSpec
-from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.rollout.evaluate import evaluate
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.programs import single
 from pz_agents.sdk.loading import is_program, load_agent, load_object
 from pz_agents.training.configure.origins import DEFAULT
@@ -339,12 +340,8 @@ def _probe(env: str, env_kwargs: Mapping[str, Any], lists: bool) -> Rehearsal:
     try:
         if lack := missing(find(env)):
             return Rehearsal().add(Problem.of_error(lack))
-        agent, limits = load_agent("random"), Limits(turns=_PROBED_TURNS)
-        episodes = list(
-            play_held_out(
-                agent, find(env).id, _PROBED_EPISODES, env_kwargs=env_kwargs, limits=limits
-            )
-        )
+        evaluation = Evaluation(env=find(env).id, env_kwargs=env_kwargs, turns=_PROBED_TURNS)
+        episodes = evaluate(load_agent("random"), evaluation, _PROBED_EPISODES).episodes
     except PzError as error:
         return Rehearsal().add(Problem.of_error(str(error)))
     steps = [step for episode in episodes for step in episode.steps]

@@ -24,13 +24,12 @@ from pz_agents.algorithms.penalty_probe import ignores_penalty
 from pz_agents.cluster.fleet import Fleet, capacity
 from pz_agents.cluster.node_needs import check_nodes
 from pz_agents.cluster.placement import reserve_resources
-from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.mixture import ORDERED, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.learner.memory import advice, shortened_context
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, find_first_group
-from pz_agents.llm_rl.environments import list_environments
+from pz_agents.llm_rl.environments import evaluation_in
 from pz_agents.llm_rl.episode_metrics import episode_metrics, share_of_identical_groups
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step, needs_wins
@@ -39,6 +38,7 @@ from pz_agents.policy_records.play import write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, episode_key
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.evaluate import MAX_EPISODES
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.rollout.request_log import RequestWarnings
 from pz_agents.rollout.store import Role, check_free
@@ -50,7 +50,7 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored
 from pz_agents.training.run_notes import RolloutSample
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.trainer import AfterStep, Collect, HeldOutGame, Learn, Trainer
+from pz_agents.training.trainer import AfterStep, Collect, Learn, Trainer
 from pz_agents.training.weights_once import omit_saved, restore_saved
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
@@ -234,14 +234,9 @@ class LanguageModelTrainer(Trainer):
 
         return load_agent("zeroshot", model=load_model(str(folder)), kwargs=kwargs)
 
-    @staticmethod
-    def held_out_games(settings: Any) -> list[HeldOutGame]:
-        """Return the run's environments; questions of a file have no random play."""
-        return [
-            HeldOutGame(game.row.id, game.env_kwargs, game.max_turns, min(settings.concurrency, 8))
-            for game in list_environments(settings)
-            if game.env not in (DATA_ENV, QUESTIONS_ENV)
-        ]
+    def list_evaluations(self, settings: Any) -> list[Evaluation]:
+        """Return the evaluation in each of the run's environments."""
+        return [evaluation_in(settings, game) for game in self.collector.environments]
 
     def collect(self, step: int) -> None:
         """Play, or wait for other processes, until there are enough groups; then reward them."""

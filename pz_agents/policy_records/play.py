@@ -12,7 +12,7 @@ import itertools
 import json
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -335,25 +335,3 @@ def _find_folder(model: str) -> Path | None:
         with contextlib.suppress(ModelError):  # loading the model reports it
             return model_folder(name, weights=False).resolve()
     return None
-
-
-def describe_differences(
-    model: str, recorded: Mapping[str, Any], given: Mapping[str, Any]
-) -> str | None:
-    """Return one line that names the ``given`` settings that differ from the ``recorded`` ones."""
-    changes = list(_differences(recorded, given))
-    return (
-        f"{model} is played differently than in its run: {', '.join(changes)}" if changes else None
-    )
-
-
-def _differences(recorded: Mapping[str, Any], given: Mapping[str, Any]) -> Iterator[str]:
-    for name, value in recorded.items():
-        if value is not None and given.get(name, value) != value:
-            yield f"{spell_setting(name, given[name])} (the run: {json.dumps(value, default=str)})"
-
-
-def spell_setting(name: str, value: Any) -> str:
-    """Return ``name=value`` as ``--set`` takes it."""
-    is_word = isinstance(value, str) and value and " " not in value
-    return f"{name}={value if is_word else json.dumps(value, default=str)}"

@@ -27,3 +27,10 @@ def read_run_settings(folder: str | Path) -> dict[str, Any] | None:
             if isinstance(settings.get("algorithm"), str):
                 return settings
     return None
+
+
+def find_run_folder(name: str) -> Path:
+    """Return the run's own folder, given that or the folder of its policy or of a checkpoint."""
+    path = Path(name).expanduser().absolute()
+    path = path.parent if path.name == "policy" else path
+    return path.parent.parent if path.parent.name == "checkpoints" else path

@@ -16,8 +16,8 @@ from pz_agents.policy_records.trained_tasks import count_trained, episode_key
 from pz_agents.pretraining._chats import Chat
 from pz_agents.pretraining._recipe import Demonstrations
 from pz_agents.prompting import ZeroShot
-from pz_agents.rollout import Limits
-from pz_agents.rollout.evaluate import play_held_out, summarize
+from pz_agents.rollout.evaluate import evaluate, summarize
+from pz_agents.rollout.evaluation import Evaluation
 from pz_envs.catalog import find
 
 _MOST_CUT = 0.2
@@ -38,12 +38,10 @@ def try_env(
     """Play ``count`` evaluation episodes greedily, and again at temperature 1, as RL samples."""
     row = find(source.env)
     kwargs = {name: value for name, value in source.env_kwargs.items() if name != "split"}
-    limits = Limits(turns=min(source.max_turns, row.max_turns))
+    turns = min(source.max_turns, row.max_turns)
+    evaluation = Evaluation(env=row.id, env_kwargs=kwargs, turns=turns)
     agents = (ZeroShot(model, temperature, **record.agent_kwargs()) for temperature in (0.0, 1.0))
-    greedy, sampled = (
-        list(play_held_out(agent, row.id, count, env_kwargs=kwargs, limits=limits, seed=0))
-        for agent in agents
-    )
+    greedy, sampled = (evaluate(agent, evaluation, count).episodes for agent in agents)
     steps = [step for episode in sampled for step in episode.steps]
     invalid = sum(not step.valid for step in steps) / max(len(steps), 1)
     cut = summarize(sampled)["cut_replies"]

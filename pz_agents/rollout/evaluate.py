@@ -1,26 +1,30 @@
-"""Evaluation: an agent plays held-out episodes, and what they say about it.
+"""Plays held-out episodes, and takes their means.
 
-``pz-agents eval``, ``pz-bench`` and the evaluations of a training run all play through
-``play_held_out``. Whoever is evaluated gets the same episodes of an environment, in the same order.
+All of pz's scores come from ``play_evaluation``. Whoever is evaluated gets the same episodes of an
+environment, in the same order.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, Literal
 
+from pz_agents.config.differences import describe_other_play
 from pz_agents.protocols import Agent, AgentFunction, PlaysEpisodes
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
-from pz_agents.rollout.failures import select_scored
+from pz_agents.rollout.evaluation import Evaluation, LoadedRun, list_differences
+from pz_agents.rollout.failures import count_failed_as_worst, select_scored
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs import catalog
-from pz_envs._inspection import find_turn_limit
+from pz_envs._inspection import find_turn_limit, warn_of_short_limit
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import evaluation_seed
 from pz_envs.twx.repeats import first_equal_task
@@ -34,6 +38,66 @@ _TIE = 1e-12
 _WRAP_FUNCTION = "pz_agents.sdk.loading:wrap_function"
 """What makes an agent of a function. It builds on this package."""
 
+_logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """Held-out episodes and how they were played. ``print`` shows the means.
+
+    Attributes:
+        evaluation: the game, the limits, the decoding and the seed.
+        episodes: in the order of their numbers.
+    """
+
+    evaluation: Evaluation
+    episodes: tuple[Trajectory, ...]
+
+    @property
+    def metrics(self) -> dict[str, float]:
+        """The means that ``pz-agents eval`` prints, such as ``success`` and ``reward``."""
+        return summarize(self.episodes)
+
+    def __repr__(self) -> str:
+        """Return the metrics in one line."""
+        return " ".join(f"{name} {value:.4g}" for name, value in self.metrics.items())
+
+
+def play_evaluation(
+    agent: Agent,
+    evaluation: Evaluation,
+    episodes: int | Literal["all"] | Sequence[int],
+    **how: Any,
+) -> Iterator[Trajectory]:
+    """Play held-out episodes as ``evaluation`` says, and yield each as it ends.
+
+    Args:
+        agent: loaded with the evaluation's ``decoding`` and ``agent_kwargs``.
+        evaluation: what is played. For its ``tasks`` and ``protocol``, the caller gives ``make``.
+        episodes: as for ``play_held_out``.
+        **how: other options of ``play_held_out``, such as ``concurrency``. They move no score.
+    """
+    return play_held_out(
+        agent,
+        evaluation.env,
+        episodes,
+        env_kwargs=evaluation.env_kwargs,
+        limits=evaluation.limits,
+        seed=evaluation.seed,
+        **how,
+    )
+
+
+def evaluate(
+    agent: Agent,
+    evaluation: Evaluation,
+    episodes: int | Literal["all"] | Sequence[int],
+    **how: Any,
+) -> Result:
+    """Return all episodes of ``play_evaluation``."""
+    played = play_evaluation(agent, evaluation, episodes, **how)
+    return Result(evaluation, tuple(sorted(played, key=lambda episode: int(episode.key))))
+
 
 def play_held_out(
     agent: Agent | AgentFunction,
@@ -46,6 +110,9 @@ def play_held_out(
     **options: Any,
 ) -> Iterator[Trajectory]:
     """Play held-out episodes and yield each as it ends, with its number as its key.
+
+    A run's agent gets the game's defaults too, with a warning where the run had others.
+    ``pz_agents.evaluate`` plays as the run did.
 
     Args:
         agent: plays; one that needs the admissible commands is given them. A function
@@ -70,7 +137,11 @@ def play_held_out(
         options["limits"] = Limits()
         with contextlib.suppress(ConfigError):  # only `make` may know the id
             options["limits"] = Limits(turns=find_turn_limit(env_id, kwargs))
+    warn_of_short_limit(env_id, kwargs, options["limits"].turns)
+    options.setdefault("seed", 0)
     if make is None:
+        if run := getattr(player, "loaded_run", None):
+            _warn_of_other_play(run, env_id, kwargs, options["limits"], options["seed"])
         settings = held_out_kwargs(player, env_id, kwargs, options.get("concurrency", 1))
         make = partial(catalog.make_env, purpose="eval", **settings)
     if episodes == "all":
@@ -78,7 +149,19 @@ def play_held_out(
     check_episodes(episodes if isinstance(episodes, int) else len(episodes))
     numbers = range(episodes) if isinstance(episodes, int) else episodes
     specs = list_held_out(env_id, numbers, first_seed)
-    return run_episodes(player, specs, make_env=make, **{"seed": 0, **options})
+    return run_episodes(player, specs, make_env=make, **options)
+
+
+def _warn_of_other_play(
+    run: LoadedRun, env: str, env_kwargs: Mapping[str, Any], limits: Limits, seed: int
+) -> None:
+    if (own := run.find_evaluation(env)) is None:
+        return
+    changes = {"env_kwargs": env_kwargs, "seed": seed, "reward_function": "", **asdict(limits)}
+    changes["agent_kwargs"] = {**own.agent_kwargs, **run.agent_kwargs}
+    if differences := list_differences(own.model_copy(update=changes), own):
+        line = describe_other_play(run.folder, differences)
+        _logger.warning("%s. For the run's own score: pz_agents.evaluate(%r)", line, run.folder)
 
 
 def held_out_kwargs(
@@ -113,7 +196,7 @@ def list_held_out(
 
 
 def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
-    """Return what held-out episodes say about their agent; a failed one is no success.
+    """Return what held-out episodes say about their agent; a failed one counts as the worst.
 
     One that is not scored (``rollout/failures.py``) is left out of success, score and reward.
 
@@ -138,7 +221,7 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         "low": low,
         "high": high,
         "score_norm": _mean([item.score_norm for item in scored]),
-        "reward": _mean([item.reward for item in scored]),
+        "reward": _mean(count_failed_as_worst([item.reward for item in scored], scored)),
         "turns": _mean([float(len(item.steps)) for item in played]),
         "sampled_tokens": _mean([float(item.sampled_tokens) for item in played]),
         "cut_replies": share_cut(played),

@@ -48,6 +48,12 @@ def is_scored(episode: _Episode) -> bool:
     return episode.failure not in _UNSCORED
 
 
+def count_failed_as_worst(gains: Sequence[float], episodes: Sequence[_Episode]) -> list[float]:
+    """Return the episodes' ``gains``, where a failed one has the lowest of them, and at most 0."""
+    worst = min([0.0, *gains])
+    return [worst if item.failure else gain for gain, item in zip(gains, episodes, strict=True)]
+
+
 def select_scored(episodes: Sequence[_Played]) -> Sequence[_Played]:
     """Return the episodes that count. If none does, return all, so that a mean exists."""
     return list(filter(is_scored, episodes)) or episodes

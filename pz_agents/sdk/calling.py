@@ -17,6 +17,7 @@ from typing import Any, cast
 
 from pz_agents.errors import AgentError
 from pz_agents.rollout.episode import EnvSlot, EpisodeSpec, LiveEpisode
+from pz_agents.rollout.evaluation import Evaluation, LoadedRun
 from pz_agents.rollout.loop import _as_action
 from pz_agents.rollout.request_log import mark_cut
 from pz_agents.types import Episode
@@ -59,6 +60,7 @@ _logger = logging.getLogger(__name__)
 class CallableAgent:
     """A base that makes an agent a function. Its subclass has ``act``."""
 
+    loaded_run: LoadedRun | None = None
     _max_open_episodes = _MAX_OPEN
     _gets_speed_hint = False
 
@@ -99,12 +101,8 @@ class _Episodes:
     """One agent's open episodes, by their environment's ``id`` or else by their task.
 
     The last was played last.
-
-    Attributes:
-        run_kwargs: the `env_kwargs` of the run that has trained the agent, by game.
     """
 
-    run_kwargs: Mapping[str, Mapping[str, Any]] = {}
     _warnings: frozenset[str] = frozenset()
 
     def __init__(self) -> None:
@@ -135,7 +133,7 @@ class _Episodes:
 
         live = episode.live
         live.action = None
-        live.open_turn(run_seed=0)
+        live.open_turn(run_seed=_find_evaluation(agent, live.spec.env_id).seed)
         [answer] = agent.act([live.turn])
         action = _as_action(answer)
         if isinstance(action, Exception):
@@ -159,12 +157,11 @@ class _Episodes:
         if played != chosen:
             self._warn_once(_OTHER_COMMAND, played, chosen)
 
-    def _check_list(self, env: TextEnv | None, env_id: str) -> None:
+    def _check_list(self, env: TextEnv | None, evaluation: Evaluation) -> None:
         """Warn of a game without a list, unless it would have none in `eval` either."""
-        env_id = env_id or next(iter(self.run_kwargs), "ID")
-        kwargs = {"admissible_commands": True, **self.run_kwargs.get(env_id, {})}
+        kwargs = {"admissible_commands": True, **evaluation.env_kwargs}
         if kwargs["admissible_commands"] and (env is None or _can_list(text_env(env))):
-            self._warn_once(_NO_LIST, spell_make_env(env_id, kwargs))
+            self._warn_once(_NO_LIST, spell_make_env(evaluation.env, kwargs))
 
     def _make_room(self, agent: Any, key: int | str, *, is_under_way: bool) -> None:
         """End the episodes that are over, and the oldest if no other has room."""
@@ -192,7 +189,7 @@ class _Episodes:
         self._make_room(agent, key, is_under_way=info["steps"] > 0)
         env_id, env_seed = ("", 0) if env is None else (_name_game(env), env._given_seed)
         if getattr(agent, "needs_admissible_commands", False) and known_commands(info) is None:
-            self._check_list(env, env_id)
+            self._check_list(env, _find_evaluation(agent, env_id))
         spec = EpisodeSpec(str(self._count), env_id, env_seed)
         no_slot = cast(EnvSlot, None)  # the user steps the environment
         live = LiveEpisode(self._count, spec, no_slot, began=0.0, asked=0.0)
@@ -208,6 +205,16 @@ class _Episodes:
         live = self._open.pop(key).live
         if hasattr(agent, "end"):
             agent.end(live.trajectory(now=0.0))
+
+
+def _find_evaluation(agent: CallableAgent, env_id: str) -> Evaluation:
+    """Return how `eval` plays the agent in a game; an empty ``env_id`` stands for its run's."""
+    run = agent.loaded_run
+    if run is None or not run.evaluations:
+        return Evaluation(env=env_id or "ID")
+    first = run.evaluations[0]
+    own = run.find_evaluation(env_id) if env_id else first
+    return own or Evaluation(env=env_id, seed=first.seed)
 
 
 def get_episodes(agent: CallableAgent) -> _Episodes:

@@ -82,6 +82,7 @@ class RunSettings(Settings):
             *("runtime", "workers", "engines", "learner_ranks", "colocate_all", "resources"),
             *("worker_seconds", "weights", "total_num_nodes", "vllm_required", "engine_memory"),
             *("auto_chosen", "preset_gpus", "offload", "gradient_checkpointing", "fit_gpus"),
+            "as_run",
         )
     )
     """Settings that a resumed run may change, because no weight depends on them."""
@@ -134,6 +135,9 @@ class RunSettings(Settings):
     """Held-out episodes of the verdict, which compares the result with the initial model and with
     random play; 0: no verdict. None: an eighth of the training episodes, from 32 to 128 (fewer with
     `turns_per_step`), and no verdict for a run of fewer than 64."""
+
+    as_run: bool = False
+    """Ask tables to play this run as its verdict did, as `pz-bench run --as-run` does."""
 
     monitor: MonitorName = "none"
     """Where metrics are logged besides `metrics.jsonl`."""

@@ -32,7 +32,7 @@ from pz_agents.training.schedules import Stopper
 from pz_agents.training.spending import check_no_refusal, forget_replies, has_limit, read_bill
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.judge import Judge
+from pz_agents.training.verdict.judge import Judge, list_games
 from pz_agents.training.verdict.trend import episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
 
@@ -82,7 +82,7 @@ class Steps:
         self.rewards = deque(rewards, settings.save_every)
         self.finished = self.done > 0 and self._is_finished()
         advice, is_imitation = Advice(settings, folder), imitates(settings.algorithm)
-        turns = min((game.turns for game in trainer.held_out_games(settings)), default=0)
+        turns = min((game.turns for game in list_games(trainer, settings)), default=0)
         self.warnings = Warnings(
             imitates=is_imitation, advice=advice, given=warning_log.texts, max_turns=turns
         )

@@ -9,29 +9,20 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar
 
 from pz_agents.rollout.episode import KeptSlots
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.training.ending import StopReason
 from pz_agents.training.progress import Stage
 from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
-from pz_envs.catalog import find
 
 Collect = Callable[[int], None]
 
 Learn = Callable[[int], dict[str, float]]
 
 AfterStep = Callable[[int, dict[str, float]], bool]
-
-
-class HeldOutGame(NamedTuple):
-    """An environment as a run evaluates in it: ``turns`` an episode, ``concurrency`` at once."""
-
-    env: str
-    env_kwargs: Mapping[str, Any]
-    turns: int
-    concurrency: int
 
 
 class Trainer:
@@ -108,14 +99,9 @@ class Trainer:
         """Copy the policy of the checkpoint ``newest`` into the folder ``target``."""
         clone_tree(newest / "policy", target)
 
-    @staticmethod
-    def held_out_games(settings: Any) -> list[HeldOutGame]:
-        """Return the environments in which the verdict compares with random play."""
-        slots = getattr(settings, "slots", 8)
-        return [
-            HeldOutGame(find(env).id, settings.env_kwargs, settings.max_turns, slots)
-            for env in getattr(settings, "games", [settings.env])
-        ]
+    def list_evaluations(self, settings: Any) -> list[Evaluation]:
+        """Return how the held-out episodes of each environment are played now."""
+        return []
 
     def held_out_slots(self, env: str) -> KeptSlots | None:
         """Return the open environments of evaluations in ``env``, if random play may use them."""

@@ -16,7 +16,7 @@ from typing import Any
 
 import gymnasium
 
-from pz_agents.policy_records.play import spell_setting
+from pz_agents.config.differences import spell_setting
 from pz_agents.sdk._external import command_prefix, command_words
 from pz_agents.sdk.command_files import read_scripts
 from pz_agents.sdk.loading import is_program

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -22,6 +22,7 @@ from pz_agents.sdk.loading import BUILT_IN, agent_names, is_run, needs_model
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_envs._editions import edition_of
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
 
@@ -66,6 +67,10 @@ class CellSettings(Settings):
     protocol: Mapping[str, Any] = {}
     """The prompt, restarts and score of the evaluation, in place of pz's own."""
 
+    as_run: bool | None = None
+    """Play a column as the verdicts of its runs were played; limits and `agent_kwargs` that are
+    given stay. None: where a run asks for it, as one of `recommended` does."""
+
     @pydantic.model_validator(mode="before")
     @classmethod
     def _leave_out_null(cls, values: Any) -> Any:
@@ -99,11 +104,15 @@ class Tasks(Settings):
     agent_kwargs: Mapping[str, Any] | None = None
     """Arguments for the agent; None: those of the further evaluation too."""
 
+    max_turns: int | None = None
+    """Turn limit; None: that of the further evaluation too."""
+
     @pydantic.model_serializer(mode="wrap")
     def _leave_out_null(self, dump: pydantic.SerializerFunctionWrapHandler) -> Any:
         return {key: value for key, value in dump(self).items() if value is not None}
 
 
+@added_from("agent_kwargs", "has_default_seed")
 @dataclass(frozen=True, slots=True)
 class Filled:
     """The values in a cell that pz has filled in, and the user did not write.
@@ -115,12 +124,16 @@ class Filled:
         train: training settings, from a row's `presets`, from `auto` or from a built-in matrix.
         presets: the row's `presets`.
         built_in: the built-in matrix and the number of its row, if all of `train` is that row's.
+        agent_kwargs: the decoding that `as_run` has taken from a run.
+        has_default_seed: the matrix names no seeds.
     """
 
     limits: Mapping[str, Any] = field(default_factory=dict, compare=False)
     train: Mapping[str, Any] = field(default_factory=dict, compare=False)
     presets: str = field(default="", compare=False)
     built_in: str = field(default="", compare=False)
+    agent_kwargs: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    has_default_seed: bool = field(default=False, compare=False)
 
 
 class Spec(CellSettings):
@@ -164,7 +177,7 @@ class Spec(CellSettings):
         absent = [] if self.trained_on else ["trained_on", "best"]
         absent += [
             name
-            for name in ("sft", "own_algorithm", "run_method", "tasks", "protocol")
+            for name in ("sft", "own_algorithm", "run_method", "tasks", "protocol", "as_run")
             if not getattr(self, name)
         ]
         return {key: value for key, value in dump(self).items() if key not in absent}
@@ -196,7 +209,8 @@ class Spec(CellSettings):
     def source(self) -> Self:
         """The cell that trains what plays here; this one where it is no further evaluation."""
         tasks = {key: value for key, value in self.trained_on or () if value is not None}
-        return self.model_copy(update={**tasks, "trained_on": None, "best": False})
+        source = self.model_copy(update={**tasks, "trained_on": None, "best": False})
+        return source._with_default_turns(source.max_turns) if "max_turns" in tasks else source
 
     @property
     def start(self) -> Self:
@@ -215,6 +229,26 @@ class Spec(CellSettings):
         spec = self.model_copy()
         spec._filled = filled
         return spec
+
+    def _with_default_turns(self, turns: int) -> Self:
+        """Return the cell with a turn limit that the user has not written."""
+        limits = {**self._filled.limits, "max_turns": turns}
+        spec = self.model_copy(update={"max_turns": turns})
+        return spec._with_filled(replace(self._filled, limits=limits))
+
+    def _with_source_turns(self, turns: int) -> Self:
+        """Return a further evaluation whose source has this turn limit."""
+        assert self.trained_on is not None
+        own = None if turns == self.max_turns else turns
+        return self.model_copy(
+            update={"trained_on": self.trained_on.model_copy(update={"max_turns": own})}
+        )
+
+    @property
+    def _given_agent_kwargs(self) -> dict[str, Any]:
+        """The agent's arguments without those that pz has filled in."""
+        filled = self._filled.agent_kwargs
+        return {name: value for name, value in self.agent_kwargs.items() if name not in filled}
 
     @property
     def plays_otherwise(self) -> bool:

@@ -18,6 +18,7 @@ from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cell.changes import CHANGES, GRADING, Effect
 from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
+from pz_bench.commands.play_notes import describe_differences, describe_unequal_rows
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.additions import trains_on_split
 from pz_bench.matrix.expansion import (
@@ -30,7 +31,6 @@ from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
 from pz_bench.runner.downloads import list_models
-from pz_bench.runner.play_settings import describe_differences
 from pz_bench.scores import portable
 from pz_bench.store.own_files import describe_splits
 from pz_envs._editions import Edition, describe, find_played_edition
@@ -98,7 +98,7 @@ def list_added(selection: Selection) -> Iterator[str]:
     yield from dict.fromkeys(
         f"{spec.player} trains on `{spec.env_kwargs['split']}` of {short_name(spec.env)}, the "
         "split that it is scored on. To train on other tasks, set `train.env_kwargs`"
-        for spec in (selection.cells if selection.joins_published else specs)
+        for spec in selection.split_cells()[0]
         if spec.trains and trains_on_split(spec, spec)
     )
 
@@ -113,8 +113,8 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     )
     yield from dict.fromkeys(stand_ins)
     yield from describe_splits([job.spec for job in jobs])
-    if line := describe_differences([job.spec for job in jobs if job.state != "not_run"]):
-        yield line
+    specs = [job.spec for job in jobs if job.state != "not_run"]
+    yield from filter(None, (describe_differences(specs), describe_unequal_rows(specs)))
     pending = (job.spec for job in jobs if job.state == "owed")
     yield from dict.fromkeys(filter(None, map(_advise_easy_tasks, pending)))
     remarks: dict[str, str] = {}

@@ -351,7 +351,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         known = store.CellResult(cell.spec, reason=cell.reason)
     progress = store.read_progress(folder) if state == "running" else {}
     try:
-        played = store.read_totals(folder, find_draw(cell.spec))
+        played = store.read_totals(folder, find_draw(cell.spec, known.evaluation))
     except NewerFormatError:
         raise
     except DataError:

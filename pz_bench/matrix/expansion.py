@@ -9,13 +9,14 @@ import itertools
 import json
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
 from pz_agents.config import parse_settings
 from pz_agents.methods import LEARN, has_prior
 from pz_agents.models import KINDS
-from pz_agents.sdk.loading import complete_name, load_object
+from pz_agents.sdk.loading import complete_name, is_run, load_object
 from pz_agents.training.configure.presets import (
     merge_settings,
     names_auto,
@@ -38,6 +39,7 @@ from pz_bench.cell import (
 from pz_bench.cell.contents import full_path, locate
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.cell.spec import Filled
+from pz_bench.matrix.as_run import follow_runs
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_row, excludes_env, match_environments
 from pz_bench.matrix.presets import write_out_presets
@@ -51,8 +53,8 @@ from pz_bench.matrix.schema import (
 )
 from pz_bench.matrix.trained_runs import has_no_language_model, run_values
 from pz_bench.protocol.schema import TEMPLATED, Protocol
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.node import model_of
-from pz_bench.runner.play_settings import agent_kwargs_of
 from pz_envs import catalog, datasets
 from pz_envs._fetching import find_download, missing_for
 from pz_envs._inspection import find_turn_limit
@@ -108,15 +110,19 @@ def label_cells(matrix: Matrix) -> dict[str, Labels]:
 def _labelled_cells(matrix: Matrix, built_in: str = "") -> Iterator[tuple[CellSpec, Labels]]:
     """Yield the cells that are not excluded, with full paths, so that any folder resumes them."""
     _check_size(matrix)
+    cells, labels = [], []
     for number, row in enumerate(matrix.rows):
         where, origin = f"{matrix.name}: rows.{number}", built_in and f"{built_in}.{number}"
         excludes = [entry for entry in matrix.exclude if covers_row(entry, row)]
-        for spec, labels in _expand_row(matrix, row, where, origin):
+        for spec, label in _expand_row(matrix, row, where, origin):
             pairs = itertools.product(excludes, {spec.env, spec.source.env})
             if not any(covers(exclude, spec.algorithm, env, spec.model) for exclude, env in pairs):
-                if spec.sft:
-                    yield located(spec.start), Labels()
-                yield located(spec), labels
+                cells.append(located(spec))
+                labels.append(label)
+    for spec, label in zip(follow_runs(cells), labels, strict=True):
+        if spec.sft:
+            yield spec.start, Labels()
+        yield spec, label
 
 
 def _check_size(matrix: Matrix) -> None:
@@ -299,13 +305,13 @@ def _expand_row(
             values |= {"algorithm": algorithm, "env": env, "own_algorithm": is_own}
             if uses_model(algorithm):
                 values["model"] = model
-            values |= run_values(algorithm)
+            values |= run_values(algorithm, as_run=bool(given.get("as_run")))
             peer = values.pop("plays_like", "")
             if not trained:
                 if (
                     peer
                     and model
-                    and not run_values(algorithm)
+                    and not is_run(algorithm)
                     and model.partition(":")[0] not in KINDS
                 ):
                     values["agent_kwargs"] = _play_like(peer, matrix, row, values, where)
@@ -334,11 +340,14 @@ def _expand_row(
                 if trained:
                     spec = _write_out_computed(spec)
                 spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
+                if "seeds" not in {*given, *matrix.model_fields_set}:
+                    spec = spec._with_filled(replace(spec._filled, has_default_seed=True))
                 labels = Labels(label and fill_label(label, spec), column)
                 yield spec, labels
                 if trained:
                     training_settings(spec)  # what is wrong in them is found before anything runs
-                    yield from _evaluations(located(spec), labels, where, **further)
+                    has_limit = "max_turns" in given
+                    yield from _evaluations(located(spec), labels, where, has_limit, **further)
 
 
 def adjustments_of(matrix: Matrix, row: Row) -> list[Adjust]:
@@ -419,11 +428,15 @@ def _evaluations(
     spec: CellSpec,
     labels: Labels,
     where: str,
+    has_limit: bool,
     tests: Sequence[FurtherTests] = (),
     players: Sequence[FurtherPlayer] = (),
     best: bool = False,
 ) -> Iterator[tuple[CellSpec, Labels]]:
-    """Yield the further evaluations of what ``spec`` trains."""
+    """Yield the further evaluations of what ``spec`` trains.
+
+    Unless the matrix ``has_limit`` for its turns, a test has the turn limit of its own game.
+    """
     tasks = Tasks(env=spec.env, env_kwargs=spec.env_kwargs, episodes=spec.episodes)
     columns: list[tuple[dict[str, Any], Mapping[str, Any], str]] = [({}, {}, labels.column)]
     if tests and spec.tasks:
@@ -451,6 +464,9 @@ def _evaluations(
                 values["agent_kwargs"] = {**values["agent_kwargs"], **arguments}
                 values["trained_on"] = source
             further = parse_settings(CellSpec, values, where)._with_filled(spec._filled)
+            if task_change and not has_limit:
+                turns = find_turn_limit(further.env, further.env_kwargs)
+                further = further._with_default_turns(turns)._with_source_turns(spec.max_turns)
             yield further, Labels(row, column)
 
 

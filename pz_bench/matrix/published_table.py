@@ -219,6 +219,7 @@ def make_row(column: Column, agent: str, model: str | None) -> dict[str, Any]:
         "models": [model] if model else [],
         "environments": [column.spec.env],
         "seeds": column.seeds,
+        "as_run": False,  # the table says how to play
         "column_label": column.cells[0].column_label,
     }
 

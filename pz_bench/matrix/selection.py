@@ -33,6 +33,7 @@ from pz_bench.matrix import (
     unused,
 )
 from pz_bench.matrix.additions import add_cells
+from pz_bench.matrix.as_run import follow_runs
 from pz_bench.matrix.changes import explain_changes
 from pz_bench.matrix.expansion import _expand, _needed_environments, has_models
 from pz_bench.matrix.labels import Labels
@@ -104,7 +105,9 @@ class Selection:
         if not (self.algorithms or self.environments):
             return []
         names = (self.algorithms, self.environments)
-        return add_cells(self.matrix._drop_included(), self._own_cells, *names, self.overrides)
+        added = add_cells(self.matrix._drop_included(), self._own_cells, *names, self.overrides)
+        leaders = [spec for spec in self._own_cells if spec.as_run]
+        return follow_runs([*leaders, *added])[len(leaders) :] if leaders else added
 
     @cached_property
     def _env_patterns(self) -> list[str]:
@@ -182,6 +185,7 @@ def read_options(
     prices: Sequence[str] | None,
     max_usd: float | None = None,
     runs: Path | None = None,
+    as_run: bool = False,
 ) -> Selection:
     """Return what the options mean: a matrix by name or file, or one made of the options.
 
@@ -196,6 +200,7 @@ def read_options(
     changes = list(spell_overrides(overrides or ()))
     changes += [f"episodes={episodes}"] if episodes is not None else []
     changes += [f"seeds=[{seeds}]"] if seeds is not None else []
+    changes += ["as_run=true"] * as_run
     if matrix is not None and data:
         raise ConfigError(
             "--data goes with --agent, not with --matrix, e.g. "
@@ -223,7 +228,9 @@ def read_options(
         )  # fmt: skip
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
     tasks = [*tasks, *map(_tasks_of_file, data or ())]
-    tasks = tasks or tasks_of_runs(agents, plays_all="episodes=all" in changes)
+    as_run = "as_run=true" in changes
+    with_runs = [*agents, *models] if as_run else agents
+    tasks = tasks or tasks_of_runs(with_runs, plays_all="episodes=all" in changes, as_run=as_run)
     if not agents or not tasks:
         raise ConfigError(
             "say what to run: --matrix (the starter matrix), --matrix NAME or FILE, or "

@@ -7,19 +7,22 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import TRAINERS, short_name
-from pz_agents.evaluation.plan import default_env
-from pz_agents.evaluation.trained import run_agent
+from pz_agents.evaluation.plan import default_env, find_run_policy
 from pz_agents.methods import method_name
 from pz_agents.models.files.folders import holds_model
-from pz_agents.policy_records.play import record_of_settings
+from pz_agents.policy_records.play import read_player_record, record_of_settings
 from pz_agents.policy_records.runs import read_run_settings
-from pz_agents.sdk.loading import is_run
+from pz_agents.sdk.loading import BUILT_IN, is_run
 from pz_bench.cell.contents import full_path
 from pz_envs.errors import ConfigError
 
 
-def run_values(name: str) -> dict[str, Any]:
-    """Return the keys of a cell that the run in the folder ``name`` plays; empty for an agent."""
+def run_values(name: str, *, as_run: bool = False) -> dict[str, Any]:
+    """Return the keys of a cell that the run in the folder ``name`` plays; empty for an agent.
+
+    Raises:
+        ConfigError: the run has trained in a user's agent, which only ``as_run`` may name.
+    """
     if not is_run(name) or (settings := read_run_settings(name)) is None:
         return {}
     folder = full_path(name)
@@ -28,7 +31,9 @@ def run_values(name: str) -> dict[str, Any]:
         values["run_method"] += " + warm start"
     if settings["algorithm"] in TRAINERS:
         return values
-    run_agent(name)  # refuses a run that names a user's code
+    agent = find_run_policy(name, takes_own_agent=as_run).agent
+    if agent not in BUILT_IN:
+        return {"algorithm": agent, "model": folder}
     return values | {"model": folder}
 
 
@@ -53,7 +58,7 @@ def move_runs(agents: Sequence[str], models: Sequence[str]) -> tuple[list[str], 
     return [*(name for name in agents if name not in spellings), *runs], others
 
 
-def tasks_of_runs(agents: Sequence[str], *, plays_all: bool) -> list[dict[str, Any]]:
+def tasks_of_runs(agents: Sequence[str], *, plays_all: bool, as_run: bool) -> list[dict[str, Any]]:
     """Return the keys of a matrix row for each environment that the runs among ``agents`` had.
 
     Raises:
@@ -61,7 +66,10 @@ def tasks_of_runs(agents: Sequence[str], *, plays_all: bool) -> list[dict[str, A
     """
     rows: list[dict[str, Any]] = []
     for run in filter(is_run, agents):
-        record = record_of_settings({**(read_run_settings(run) or {}), "algorithm": ""})
+        settings = read_run_settings(run) or {}
+        record = record_of_settings({**settings, "algorithm": ""})
+        if settings["algorithm"] in TRAINERS:
+            record = read_player_record(run)  # its turn limit may have grown
         if plays_all:
             record = record.with_finite_tasks()
         if record.files:
@@ -74,5 +82,6 @@ def tasks_of_runs(agents: Sequence[str], *, plays_all: bool) -> list[dict[str, A
                 raise ConfigError(f"name the environment of {run}: -e {name}") from None
             row = {"environments": [env], "env_kwargs": dict(play.env_kwargs)}
             if not any(row.items() <= other.items() for other in rows):
-                rows.append(row | {"max_turns": play.max_turns})
+                has_own_limit = as_run or settings.get("as_run")  # `as_run.py` sets each run's
+                rows.append(row if has_own_limit else row | {"max_turns": play.max_turns})
     return rows

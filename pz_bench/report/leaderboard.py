@@ -79,7 +79,7 @@ from pz_bench.report.content.simulations import find_simulation_curves
 from pz_bench.report.content.standings import add_standings, describe_own_wording
 from pz_bench.scores import Score, rounded
 from pz_bench.scores.comparisons import is_same_code
-from pz_bench.scores.instances import RowCells, find_env_row
+from pz_bench.scores.instances import RowCells, find_env_row, share_mean
 from pz_bench.scores.returns import ReturnRange, scale_returns
 from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
@@ -254,7 +254,7 @@ def _scale_returns(cells: Sequence[CellResult]) -> tuple[list[CellResult], dict[
     scaled: dict[int, CellResult] = {}
     returns: dict[str, ReturnRange] = {}
     for name, column in group_cells(cells, column_namer(cells)).items():
-        changed, span = scale_returns(column)
+        changed, span = scale_returns(share_mean(column))
         scaled |= dict(zip(map(id, column), changed, strict=True))
         returns |= {name: span} if span else {}
     return [scaled[id(cell)] for cell in cells], returns

@@ -23,9 +23,9 @@ from pz_agents.rollout.probe import Move
 from pz_agents.sdk.loading import load_agent
 from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.game_probe import ProbedGame
 from pz_bench.runner.job import BillRange
-from pz_bench.runner.play_settings import agent_kwargs_of
 
 BILL_ASSUMPTIONS = (
     "Tokens count each prompt whole, at four characters a token. Assumed: a context of "

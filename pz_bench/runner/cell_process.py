@@ -29,7 +29,7 @@ from pz_agents.errors import AgentError, ModelError
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
 from pz_agents.models.transport import prefer_transport
-from pz_agents.rollout.episode import has_open_slots
+from pz_agents.rollout.episode import MakeEnv, has_open_slots
 from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
@@ -52,28 +52,27 @@ from pz_bench.runner.cell_notes import (
     storing_cpu_time,
     storing_play,
 )
+from pz_bench.runner.evaluation import describe_play, evaluation_of, policy_of
 from pz_bench.runner.lookup import compare_with_today, examine, pair_with_today
 from pz_bench.runner.metering import meter_cell, meter_training, renew_replies
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
-from pz_bench.runner.play_settings import (
-    agent_kwargs_of,
-    describe_play,
-    env_kwargs_of,
-)
 from pz_bench.runner.protocol_env import make_cell_env
 from pz_bench.store.file_changes import FileChanges
 from pz_bench.store.file_record import read_record, start_recording
 from pz_bench.store.progress import clear_progress
 from pz_bench.store.sharing import claim_cell
+from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import Locked, write_atomic
 from pz_envs.imports import collect_rarely
 from pz_envs.process_child import encode, receive
+from pz_envs.textenv import TextEnv
 
 if TYPE_CHECKING:
     from pz_agents.models import LanguageModel
     from pz_agents.protocols import Agent
+    from pz_agents.rollout.evaluation import Evaluation
 
 DONE, FAILED, LOCKED, TRAINED, INTERRUPTED = 0, 1, 75, 76, 130
 
@@ -157,8 +156,9 @@ def measure(folder: Path) -> int:
                     return TRAINED
                 with collect_warnings() as warnings:
                     with prefer_transport(api_models(spec) if spec.is_trained else ()):
-                        agent, model = _player(spec, folder)
-                    _store_play(spec, agent, folder)
+                        agent, model, evaluation = _player(spec, folder)
+                    play = describe_play(spec, evaluation, agent)
+                    _update_cell(folder, play=play, evaluation=evaluation)
                     is_users = ":" in spec.algorithm and not spec.is_trained
                     with (
                         meter_cell(folder, spec, model),
@@ -332,52 +332,57 @@ def finish(folder: Path) -> bool:
     return running
 
 
-def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
-    """Return who plays and with which model.
+def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None, Evaluation]:
+    """Return who plays, with which model, and how.
 
     Raises:
         DataError: the trained policy is damaged.
     """
+    from pz_agents.evaluation.plan import check_tools
+    from pz_agents.evaluation.trained import load_player
     from pz_agents.models import load_model
-    from pz_agents.sdk.loading import load_agent
 
     source = store.parent_folder(folder, "trained_on")
-    kwargs = agent_kwargs_of(spec, source)
+    options: dict[str, Any] = {}
     if spec.is_trained:
-        import torch
-
-        from pz_agents.algorithms import find_trainer
-        from pz_agents.cluster.engine import engine_model
-        from pz_agents.llm_rl.collector import load_run_agent, take_precision
-        from pz_agents.runtime import Resources
-
-        policy = _checked_policy(source, best=spec.best)
-        settings = training_settings(spec)
-        torch.set_num_threads(1 if spec.model is None else settings.threads)
-        if spec.model is not None and settings.engines:
-            # What sampled in training samples here: vLLM where it can.
-            gpus = Resources(gpus=torch.cuda.device_count())
-            engine = load_model(engine_model(settings.model_copy(update=_ALONE), str(policy), gpus))
-            return load_run_agent(settings, engine, kwargs), engine
-        if spec.model is not None and (settings.agent != "zeroshot" or settings.agent_kwargs):
-            take_precision(trained_model := load_model(str(policy)), settings)
-            return load_run_agent(settings, trained_model, kwargs), trained_model
-        agent = find_trainer(settings).player(policy, **kwargs)
-        trained = getattr(agent, "model", None)
-        if spec.model is not None:
-            take_precision(trained, settings)
-        return agent, trained
-    model = None if spec.model is None else load_model(spec.model)
-    if "torch" in sys.modules:
-        sys.modules["torch"].set_num_threads(1)
+        model, options = _load_trained(spec, _checked_policy(source, best=spec.best))
+    else:
+        model = None if spec.model is None else load_model(spec.model)
+        if "torch" in sys.modules:
+            sys.modules["torch"].set_num_threads(1)
     if spec.algorithm == TEMPLATED:
-        kwargs = {"prompt": spec.protocol.get("prompt"), **kwargs}
-    return load_agent(spec.algorithm, model=model, kwargs=kwargs), model
+        options["prompt"] = spec.protocol.get("prompt")
+    policy, evaluation = policy_of(spec, source), evaluation_of(spec, source)
+    if not spec.is_trained:
+        is_named = bool(spec.as_run or not spec.run_method)
+        check_tools(policy, spec.agent_kwargs, takes_own_file=is_named)
+    agent = load_player(policy, evaluation, model, **options)
+    return agent, getattr(agent, "model", None) if spec.is_trained else model, evaluation
 
 
-def _store_play(spec: CellSpec, agent: Agent, folder: Path) -> None:
-    if play := describe_play(spec, agent, store.parent_folder(folder, "trained_on")):
-        store.write_cell(folder, replace(store.read_cell(folder), play=play))
+def _load_trained(spec: CellSpec, policy: Path) -> tuple[LanguageModel | None, dict[str, Any]]:
+    """Return a cell's trained language model, or else the user's code in its method's agent."""
+    import torch
+
+    from pz_agents.cluster.engine import engine_model
+    from pz_agents.models import load_model
+    from pz_agents.runtime import Resources
+
+    settings = training_settings(spec)
+    torch.set_num_threads(1 if spec.model is None else settings.threads)
+    if spec.model is None:
+        code = {name: getattr(settings, name, "") for name in ("agent", "reader", "root_policy")}
+        return None, {
+            name: text for name, text in code.items() if ":" in text or text.endswith(".py")
+        }
+    if settings.engines:  # what sampled in training samples here: vLLM where it can
+        gpus = Resources(gpus=torch.cuda.device_count())
+        return load_model(engine_model(settings.model_copy(update=_ALONE), str(policy), gpus)), {}
+    return load_model(str(policy)), {}
+
+
+def _update_cell(folder: Path, **values: Any) -> None:
+    store.write_cell(folder, replace(store.read_cell(folder), **values))
 
 
 def choose_concurrency(spec: CellSpec, model: LanguageModel | None) -> int:
@@ -401,38 +406,35 @@ def _evaluate(
     folder: Path,
     progress: Progress,
 ) -> None:
-    from pz_agents.rollout import Limits
-    from pz_agents.rollout.evaluate import play_held_out
+    from pz_agents.rollout.evaluate import held_out_kwargs, play_evaluation
 
     decode = None if model is None else model.decode
     tokenizer = getattr(model, "chat", None) or getattr(model, "_chat", None)
     decode_prompt = getattr(tokenizer, "decode_prompt", None)
-    limits = Limits(
-        turns=spec.max_turns,
-        tokens=spec.max_tokens,
-        seconds=spec.max_seconds,
-        invalid_streak=spec.max_invalid_streak,
-        repeats=spec.max_repeats,
-    )
-    make = None
+    evaluation, concurrency = store.read_cell(folder).evaluation, choose_concurrency(spec, model)
+    assert evaluation is not None
+    kwargs = held_out_kwargs(agent, spec.env, evaluation.env_kwargs, concurrency)
+    make_game: MakeEnv = partial(catalog.make_env, purpose="eval", **kwargs)
     if spec.tasks or spec.protocol:
         wants_commands = getattr(agent, "needs_admissible_commands", False)
-        make = partial(make_cell_env, spec, env_kwargs_of(spec), wants_commands)
+        make_game = partial(make_cell_env, spec, evaluation.env_kwargs, wants_commands)
+    declared: set[bool | None] = set()
+
+    def make(env_id: str) -> TextEnv:
+        env = make_game(env_id)
+        declared.add(env.weighs_tasks)
+        return env
+
     with contextlib.closing(store.EpisodeLog(folder)) as log:
         owed = [number for number in range(spec.episodes) if number not in log.numbers]
         progress("evaluate", spec.episodes - len(owed), spec.episodes)
-        trajectories = play_held_out(
-            agent,
-            spec.env,
-            owed,
-            env_kwargs=env_kwargs_of(spec),
-            make=make,
-            limits=limits,
-            seed=spec.seed,
-            concurrency=choose_concurrency(spec, model),
-        )
+        trajectories = play_evaluation(agent, evaluation, owed, make=make, concurrency=concurrency)
         with contextlib.closing(trajectories):  # type: ignore[type-var]
             for trajectory in trajectories:
+                if evaluation.mean is None and (known := declared - {None}):
+                    mean = "episodes" if True in known else "tasks"
+                    evaluation = evaluation.model_copy(update={"mean": mean})
+                    _update_cell(folder, evaluation=evaluation)
                 if trajectory.status == "failed":
                     _logger.warning("episode %s failed: %s", trajectory.key, trajectory.error)
                 log.append(store.record(int(trajectory.key), trajectory, decode, decode_prompt))

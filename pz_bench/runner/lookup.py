@@ -37,7 +37,8 @@ from pz_bench.cell.given import (
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.outline import align_outputs, outline_of
 from pz_bench.cell.programs import PROGRAM_FILES
-from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.runner.allowance import api_models
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.store.file_changes import FileChanges
 from pz_bench.store.file_record import FILES, FileRecord, read_record
 from pz_bench.store.sharing import read_reserved
@@ -149,7 +150,12 @@ class Lookup:
             # Within one release, only the user changes a built-in matrix.
             is_edited = "built_in" in given and cell.release == VERSION
             # The turn limit that a user's game sets is no default of pz.
-            is_edited |= not spec.env.startswith("pz/") and cell.spec.max_turns != spec.max_turns
+            has_other_limit = cell.spec.max_turns != spec.max_turns
+            is_as_run = bool(spec.as_run or cell.spec.as_run)
+            is_edited |= has_other_limit and not (spec.env.startswith("pz/") or is_as_run)
+            # A row follows the run beside it, unless that would cost a training or a bill.
+            is_free = not (spec.is_trained or api_models(spec))
+            is_edited |= is_as_run and is_free and cell.release == VERSION
             is_given = is_equivalent(cell.given, given) and not is_edited
             is_same = is_given or is_equivalent(write_out(cell.spec, cell.identity), written)
             is_same &= cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)

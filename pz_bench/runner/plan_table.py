@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents.config.differences import spell_setting
 from pz_agents.learner.memory import size_text
 from pz_agents.models.prices import Price, price_of, without_address
-from pz_agents.policy_records.play import spell_setting
 from pz_agents.training.configure.origins import flatten_settings
 from pz_bench import store
 from pz_bench.runner.allowance import api_models

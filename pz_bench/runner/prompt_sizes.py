@@ -28,10 +28,10 @@ from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec, canonical, training_settings
 from pz_bench.runner.bill_range import measure_bill
 from pz_bench.runner.estimates import sister_key
+from pz_bench.runner.evaluation import agent_kwargs_of, env_kwargs_of
 from pz_bench.runner.game_probe import ProbedGame, probe_game, probe_opening
 from pz_bench.runner.job import BillRange, Job, PromptSizes
 from pz_bench.runner.node import model_of
-from pz_bench.runner.play_settings import agent_kwargs_of, env_kwargs_of
 from pz_envs import catalog
 from pz_envs.errors import PzError
 

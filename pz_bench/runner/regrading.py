@@ -19,7 +19,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.cell.changes import GRADING
 from pz_bench.cell.data import normalize_data
-from pz_bench.runner.play_settings import env_kwargs_of
+from pz_bench.runner.evaluation import env_kwargs_of
 from pz_bench.runner.protocol_env import make_cell_env
 from pz_bench.store.sharing import claim_cell
 from pz_envs import catalog

@@ -15,9 +15,9 @@ from pz_agents.training.configure.gpu_fit import shrink_to_gpus
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.estimates import estimate_step, sister_key
+from pz_bench.runner.evaluation import agent_kwargs_of, env_kwargs_of
 from pz_bench.runner.job import Job
 from pz_bench.runner.node import need_of
-from pz_bench.runner.play_settings import agent_kwargs_of, env_kwargs_of
 
 _PROMPTED_TASKS = 4
 

@@ -74,7 +74,9 @@ class RowCells(list[CellResult]):
 
         Where each draw is an instance, the draws of a task are one cluster of ``origins``.
         """
-        return find_instances(self.first_seeds, find_draw(self[0].spec)) if self else {}
+        if not self:
+            return {}
+        return find_instances(self.first_seeds, find_draw(self[0].spec, self[0].evaluation))
 
     @cached_property
     def origins(self) -> dict[int, str]:
@@ -97,6 +99,18 @@ class RowCells(list[CellResult]):
         if metric not in self._means:
             self._means[metric] = means_by_instance(self, metric, self.instances)
         return self._means[metric]
+
+
+def share_mean(column: Sequence[CellResult]) -> list[CellResult]:
+    """Return a column's cells so that all count repeated tasks alike.
+
+    If one has `as_run`, all take the mean over episodes.
+    """
+    if any(cell.spec.as_run for cell in column):
+        return [
+            replace(cell, spec=cell.spec.model_copy(update={"as_run": True})) for cell in column
+        ]
+    return list(column)
 
 
 def task_of(episode: EpisodeRecord) -> str:

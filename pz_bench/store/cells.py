@@ -14,6 +14,7 @@ from typing import Any, Literal
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending
 from pz_agents.models.transport import is_equivalent
+from pz_agents.rollout.evaluation import Evaluation
 from pz_bench._legacy.cell_files import upgrade_cell
 from pz_bench.cell import CellSpec, cell_id, code_version
 from pz_bench.cell.given import list_given, list_inputs
@@ -47,11 +48,11 @@ _OF_SUITE = (
 )
 _OPTIONAL = (
     *("misplayed", "metric", "changes", "agent_changed", "no_update", "training_cpu_seconds"),
-    "regraded",
+    *("regraded", "evaluation"),
 )
 
 
-@added_from("training_cpu_seconds", "included", "regraded")
+@added_from("training_cpu_seconds", "included", "regraded", "evaluation")
 @dataclass(frozen=True, slots=True)
 class CellResult:
     """A cell and what is known of it: ``cell.json``, and its episodes where they were read too.
@@ -77,6 +78,7 @@ class CellResult:
     ``no_update``: its training has warned that it changed nothing.
     ``training_cpu_seconds`` is its training's CPU time, with child processes; 0 before 0.9.0.
     ``regraded`` is the release whose `pz-bench regrade` last graded its replies.
+    ``evaluation`` says how its episodes were played; None before 0.12.0.
     ``needs_all_columns``, ``current_data`` and ``included`` are as in ``SuiteCell``.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
@@ -128,6 +130,7 @@ class CellResult:
     training_cpu_seconds: float = field(default=0.0, compare=False)
     included: bool = field(default=False, repr=False, compare=False)
     regraded: str = ""
+    evaluation: Evaluation | None = field(default=None, repr=False)
 
     @property
     def title(self) -> str:
@@ -192,7 +195,8 @@ def create_cell(runs: Path, spec: CellSpec, identity: Mapping[str, Any]) -> Path
         if is_equivalent(cell.given, given):
             train = {**cell.spec.train, **{name: spec.train[name] for name in given["train"]}}
             limits = {name: value for name, value in cell.spec if name in spec._filled.limits}
-            spec = spec.model_copy(update=limits | {"train": train})
+            kwargs = {**cell.spec.agent_kwargs, **spec._given_agent_kwargs}
+            spec = spec.model_copy(update=limits | {"train": train, "agent_kwargs": kwargs})
         write_cell(folder, replace(cell, spec=spec, given=given))
     return folder
 
@@ -204,6 +208,8 @@ def write_cell(folder: Path, cell: CellResult) -> None:
     values = {name: value for name, value in values.items() if value or name not in _OPTIONAL}
     values |= VERSIONED
     values |= {"spec": cell.spec.model_dump(mode="json"), "seconds": round(cell.seconds, 3)}
+    if cell.evaluation is not None:
+        values["evaluation"] = cell.evaluation.model_dump(mode="json")
     write_atomic(folder / CELL, json.dumps(values, indent=2, sort_keys=True) + "\n")
 
 
@@ -227,6 +233,8 @@ def _parse_cell(path: Path, data: bytes) -> CellResult:
     spec = parse_settings(CellSpec, values.pop("spec"), str(path))
     values = upgrade_cell(path.parent, spec, values)
     tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings", "changes")}
+    if "evaluation" in values:
+        values["evaluation"] = parse_settings(Evaluation, values["evaluation"], str(path))
     return CellResult(spec, **{**values, **tuples})
 
 

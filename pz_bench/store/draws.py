@@ -1,8 +1,8 @@
 """Whether a task that came up several times counts once, or once for each draw.
 
-It counts once where it came up again by accident. Each draw counts where the game weighs its tasks.
-pz's own games say so by their argument ``draw``. A user's game is taken to do so if some of its
-tasks came up clearly more often than others.
+It counts once where it came up again by accident. Each draw counts where the game weighs its tasks,
+and with `as_run`. A cell records which it is. A game that does not say so is taken to weigh its
+tasks if some of them came up clearly more often than others.
 """
 
 from __future__ import annotations
@@ -14,21 +14,25 @@ from typing import Literal
 
 import scipy  # imports each of its parts when it is first used
 
+from pz_agents.rollout.evaluation import Evaluation
+from pz_bench._legacy.draws import derive_draw
 from pz_bench.cell import CellSpec
 
-Draw = Literal["uniform", "weighted", "unknown"]
+Draw = Literal["episodes", "uniform", "weighted", "unknown"]
+"""With `episodes` each draw counts; with `weighted`, unless the episodes go round a list."""
 
 _SIGNIFICANCE = 0.05
 
-_WORD_GAMES = "pz_bench.word_games:"
-"""The start of a word game's id. Each draw counts there, as in the tables of 0.10.0."""
 
-
-def find_draw(spec: CellSpec) -> Draw:
-    """Return how a cell's game draws its tasks."""
-    if "draw" in spec.env_kwargs or spec.env.startswith(_WORD_GAMES):
-        return "weighted"
-    return "uniform" if spec.env.startswith("pz/") else "unknown"
+def find_draw(spec: CellSpec, evaluation: Evaluation | None = None) -> Draw:
+    """Return how a cell counts its repeated tasks, by the ``evaluation`` that it has recorded."""
+    if spec.as_run:
+        return "episodes"
+    if evaluation is None:
+        return derive_draw(spec)
+    if evaluation.mean is None:
+        return "unknown"
+    return "uniform" if evaluation.mean == "tasks" else "weighted"
 
 
 def find_first_seeds(tasks: Mapping[int, str]) -> dict[int, int]:
@@ -44,6 +48,8 @@ def find_first_seeds(tasks: Mapping[int, str]) -> dict[int, int]:
 
 def find_instances(first_seeds: Mapping[int, int], draw: Draw) -> Mapping[int, int]:
     """Return env seed -> the env seed that stands for its instance; empty if each draw is one."""
+    if draw == "episodes":
+        return {}
     if draw == "uniform" or _goes_round(first_seeds):
         return first_seeds
     is_weighted = draw == "weighted" or _is_uneven(Counter(first_seeds.values()).values())

@@ -75,7 +75,10 @@ def to_inspect(cell: CellResult) -> str:
 
 
 def _mean(cell: CellResult, name: str) -> dict[str, Any]:
-    mean = {"name": "mean", "value": mean_over_tasks(cell.episodes, name, find_draw(cell.spec))}
+    mean = {
+        "name": "mean",
+        "value": mean_over_tasks(cell.episodes, name, find_draw(cell.spec, cell.evaluation)),
+    }
     return {"name": name, "scorer": name, "metrics": {"mean": mean}}
 
 

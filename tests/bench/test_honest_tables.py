@@ -8,12 +8,12 @@ from rich.console import Console
 
 from pz_bench import report, scores, store
 from pz_bench.claims import Claim
+from pz_bench.commands.play_notes import describe_differences
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.matrix import load_matrix
 from pz_bench.matrix.expansion import expand
 from pz_bench.report.content.headline import first_tables, headline
 from pz_bench.report.prose import findings, footnotes
-from pz_bench.runner.play_settings import describe_differences
 from pz_bench.scores.instances import clusters_of
 from pz_envs.seeding import derive_seed
 

@@ -18,7 +18,7 @@ from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix, loading
 from pz_bench.matrix.selection import read_options
 from pz_bench.runner import cell_process
-from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_envs import _inspection
 from tests.support.strict_server import StrictServer
 

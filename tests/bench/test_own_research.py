@@ -9,10 +9,11 @@ import pytest
 from pz_bench import cli, report, runner, store
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.commands import notes
+from pz_bench.commands.play_notes import describe_differences
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.changes import explain_changes
 from pz_bench.runner import cell_process, launcher
-from pz_bench.runner.play_settings import agent_kwargs_of, describe_differences
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_envs.catalog import make_env
 from pz_envs.checks import check_env
 from pz_envs.errors import ConfigError, EnvError

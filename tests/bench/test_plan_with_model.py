@@ -11,7 +11,7 @@ from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.runner.estimates import estimate
-from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.prompt_sizes import measure_prompts
 from pz_envs.errors import ConfigError
 

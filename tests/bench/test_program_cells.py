@@ -21,8 +21,8 @@ from pz_bench.cell import CellSpec, cell_id, identity, located
 from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
 from pz_bench.commands.notes import list_stale
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.metering import CellMeter, meter_training
-from pz_bench.runner.play_settings import agent_kwargs_of
 from tests.support.strict_server import StrictServer
 
 

@@ -12,13 +12,13 @@ from rich.console import Console
 from pz_bench import report
 from pz_bench.commands.measuring import _list_in_suite
 from pz_bench.commands.notes import list_left_out
+from pz_bench.commands.play_notes import describe_differences
 from pz_bench.commands.sides import _listed
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
 from pz_bench.report.content.names import find_named_row, label_rows
 from pz_bench.runner import Job, first_owed
 from pz_bench.runner.node import Schedule, find_node
-from pz_bench.runner.play_settings import describe_differences
 from pz_bench.store import Suite, SuiteCell, load_suite, pack, write_suite
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError

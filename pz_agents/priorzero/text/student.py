@@ -39,8 +39,7 @@ from pz_agents.priorzero.text.trial import (
     find_leads,
 )
 from pz_agents.prompting.agents import ZeroShot
-from pz_agents.rollout import Limits
-from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.rollout.evaluate import evaluate
 from pz_agents.runtime import Runtime
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.weights_once import clone_tree
@@ -193,20 +192,11 @@ class Student:
         """Let a taught model write its commands in held-out episodes."""
         if not self.state.is_taught:
             return []
-        game, settings, prior = self.game, self.settings, self.prior_trainer.prior
+        game, prior = self.game, self.prior_trainer.prior
         assert isinstance(prior, OwnPromptPrior)
         agent = ZeroShot(prior.model, **prior.writer.record.agent_kwargs(evaluation=True))
-        played = play_held_out(
-            agent,
-            game.env,
-            numbers,
-            env_kwargs=settings.env_kwargs,
-            limits=Limits(turns=settings.max_turns),
-            seed=settings.seed,
-            concurrency=settings.slots,
-            kept=game.held_out,
-        )
-        return list(played)
+        how: dict[str, Any] = {"concurrency": self.settings.slots, "kept": game.held_out}
+        return list(evaluate(agent, game.evaluation, numbers, **how).episodes)
 
     def list_caveats(self) -> list[str]:
         """Return the trial's result, and which player the run's agent is."""

@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import Any
 
 from pz_agents.algorithms import TRAINERS
+from pz_agents.config.differences import spell_setting
 from pz_agents.methods import select_trainer
-from pz_agents.policy_records.play import spell_setting
 from pz_agents.training.configure.env_probe import GameTraits, declared_traits
 from pz_agents.training.configure.origins import (
     USER,

@@ -15,11 +15,12 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import imitates, learns_from_rewards
+from pz_agents.config.differences import spell_setting
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.models.chat.reply_writer import read_prompt_end
-from pz_agents.policy_records.play import PlayRecord, read_play_record, spell_setting
+from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.prompting.conversation import NATIVE, Template, find_template, write_reply
 from pz_agents.runtime._gpus import Machine
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate

@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from pz_agents.algorithms import imitates
+from pz_agents.config.differences import compare_settings, describe_other_play
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.policy_records.play import PlayRecord, describe_differences
+from pz_agents.policy_records.play import PlayRecord
 from pz_agents.training.configure.origins import Origin, Source
 from pz_agents.training.settings import TrainSettings
 
@@ -37,9 +38,10 @@ def warn_of_other_play(
     record: PlayRecord, settings: TrainSettings, chosen: Mapping[str, Any]
 ) -> None:
     """Warn once if ``chosen`` settings differ from how the starting model was trained to play."""
-    recorded = _settings_of_record(record, settings)
-    if line := describe_differences(settings.model, _flatten(recorded), _flatten(chosen)):
-        _logger.warning("%s", line)
+    recorded, given = _flatten(_settings_of_record(record, settings)), _flatten(chosen)
+    names = [name for name in recorded if name in given and recorded[name] is not None]
+    if differences := compare_settings(given, recorded, names):
+        _logger.warning("%s", describe_other_play(settings.model, differences))
 
 
 def _settings_of_record(record: PlayRecord, settings: TrainSettings) -> dict[str, Any]:

@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
+from pz_agents.config.differences import spell_setting
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.methods import method_name
 from pz_agents.models.bundled_tasks import describe_unfit_model
-from pz_agents.policy_records.play import spell_setting
 from pz_agents.training.configure.auto import describe_choices
 from pz_agents.training.configure.cases import list_games
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate

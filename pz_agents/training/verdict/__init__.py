@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents._legacy.verdicts import FIRST_EXACT_FORMAT
+from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.training._run_files import read_versioned_json
 from pz_agents.training.verdict.measures import (
     Columns,
@@ -272,6 +273,12 @@ def read_verdict(run: str | Path) -> Verdict | None:
     """
     path = Path(run) / VERDICT
     return build_verdict(read_versioned_json(path), Path(run)) if path.is_file() else None
+
+
+def count_verdict_episodes(run: str) -> int:
+    """Return how many episodes a run's verdict has; 0 without one."""
+    path = find_run_folder(run) / VERDICT
+    return int(read_versioned_json(path).get("episodes", 0)) if path.is_file() else 0
 
 
 def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:

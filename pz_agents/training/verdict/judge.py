@@ -16,11 +16,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents.data import QUESTIONS_ENV
+from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import AgentError, LimitReachedError
 from pz_agents.policy_records.trained_tasks import count_trained, episode_key
-from pz_agents.rollout import Limits
 from pz_agents.rollout.activity import Activity
-from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.rollout.evaluate import evaluate
+from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.failures import is_scored
 from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import ExpertAgent, RandomAgent
@@ -30,7 +32,7 @@ from pz_agents.training.inputs import starting_models
 from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.spending import check_no_refusal
-from pz_agents.training.trainer import HeldOutGame, Trainer
+from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict import VERDICT, Verdict, build_verdict, match_env
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.causes import find_cause, list_cut
@@ -51,6 +53,7 @@ _FEWEST_TRAINED = 64
 _FEWEST, _MOST = 32, 128
 _LONG_EPISODES = 8
 _MANY_CUT = 0.25
+_CONTROL_CONCURRENCY = 8
 _FIRST = 4
 """Episodes that the start plays first: invalid replies and failures then show within seconds."""
 
@@ -94,6 +97,12 @@ def explain_no_verdict(settings: Any, folder: Path) -> str:
         return ""
     reason = "" if count_episodes(settings) else ": the run is too short"
     return f"No verdict{reason}. To get one: --set verdict_episodes=100"
+
+
+def list_games(trainer: Trainer, settings: Any) -> list[Evaluation]:
+    """Return a run's evaluations without those on a file, whose questions have no random play."""
+    evaluations = trainer.list_evaluations(settings)
+    return [item for item in evaluations if item.env not in (DATA_ENV, QUESTIONS_ENV)]
 
 
 class Judge:
@@ -156,7 +165,11 @@ class Judge:
         stored.pop("expert", None)
         stored |= {"after": {}, "step": None}  # so that an interrupted verdict is still due
         with self._keep_error():
-            if "random" not in stored or stored["episodes"] != self._count:
+            evaluations = self._trainer.list_evaluations(self._settings)
+            played_as = [evaluation.model_dump(mode="json") for evaluation in evaluations]
+            has_changed = stored.get("evaluations", played_as) != played_as  # as a limit grows
+            stored["evaluations"] = played_as
+            if "random" not in stored or stored["episodes"] != self._count or has_changed:
                 self._play_random()
             with self._progress.phase("evaluating the result", 0, self._count):
                 after = self._measure(self._trainer, range(self._count))
@@ -288,10 +301,10 @@ class Judge:
 
     def _probe_lists(self) -> None:
         """Play one turn, so that warnings know whether the game lists its commands."""
-        for game in self._trainer.held_out_games(self._settings)[:1]:
+        for game in list_games(self._trainer, self._settings)[:1]:
             agent = _RandomPlayer()
             with self._progress.phase("opening the game"):
-                self._play_game(agent, game._replace(turns=1), range(1))
+                self._play_game(agent, game.model_copy(update={"turns": 1}), range(1))
             self._note_lists(agent)
         self._write()
 
@@ -302,7 +315,7 @@ class Judge:
     def _play_random(self) -> None:
         """Store the figures of random play, in the environments where it is defined."""
         played: list[Trajectory] = []
-        games = self._trainer.held_out_games(self._settings)
+        games = list_games(self._trainer, self._settings)
         with self._progress.phase("playing at random", 0, self._count * len(games)):
             for game in games:
                 agent = _RandomPlayer()
@@ -320,7 +333,7 @@ class Judge:
             return {}
         gained = {c.env for c in verdict.comparisons if c.learned and c.measure == "reward"}
         played: list[Trajectory] = []
-        for game in self._trainer.held_out_games(self._settings):
+        for game in list_games(self._trainer, self._settings):
             env = match_env(gained, game.env)  # a user's file may be spelled in another way
             if not env or not avoids_costs(after[env]):
                 continue
@@ -334,13 +347,11 @@ class Judge:
         return self._tabulate(played)
 
     def _play_game(
-        self, agent: RandomAgent | ExpertAgent, game: HeldOutGame, numbers: range
+        self, agent: RandomAgent | ExpertAgent, game: Evaluation, numbers: range
     ) -> list[Trajectory]:
-        limits = Limits(turns=game.turns, invalid_streak=game.turns, repeats=game.turns)
-        options: dict[str, Any] = {"limits": limits, "seed": 0, "concurrency": game.concurrency}
-        if not self._has_closed_trainer:
-            options["kept"] = self._trainer.held_out_slots(game.env)
-        return list(play_held_out(agent, game.env, numbers, env_kwargs=game.env_kwargs, **options))
+        kept = None if self._has_closed_trainer else self._trainer.held_out_slots(game.env)
+        concurrency = getattr(self._settings, "slots", _CONTROL_CONCURRENCY)
+        return list(evaluate(agent, game, numbers, concurrency=concurrency, kept=kept).episodes)
 
     def _tabulate(self, played: Sequence[Trajectory]) -> _Figures:
         """Return each environment's figures."""

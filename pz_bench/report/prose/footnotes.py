@@ -400,6 +400,14 @@ def _cut_short(board: Leaderboard) -> list[str]:
         ("replies that reached max_new_tokens", lambda score: score.cut_replies or 0.0),
         ("episodes that reached max_tokens", lambda score: dict(score.truncated).get("tokens", 0)),
         ("episodes that reached max_seconds", lambda score: dict(score.truncated).get("time", 0)),
+        (
+            "episodes that reached max_repeats",
+            lambda score: dict(score.truncated).get("repeats", 0),
+        ),
+        (
+            "episodes that reached max_invalid_streak",
+            lambda score: dict(score.truncated).get("invalid", 0),
+        ),
     )
     short = board.short_names
     sentences = []

@@ -7,7 +7,7 @@ import pytest
 
 import pz_agents
 from pz_agents.acting.actor import BaseActor
-from pz_agents.evaluation.plan import find_record
+from pz_agents.evaluation.plan import read_policy
 from pz_agents.go_explore.counters import hide_counters
 from pz_agents.go_explore.goal_selection import choose_return
 from pz_agents.go_explore.graph import StateGraph
@@ -141,7 +141,7 @@ def test_the_turn_limit_grows_with_the_best_path_also_for_the_policy(tmp_path, g
     [after] = json.loads((tmp_path / "verdict.json").read_text())["after"].values()
     assert after["points"] == [turns // 10]
     for folder in (tmp_path, policy):
-        _, play = find_record("graph", "", {"folder": folder})
+        play = read_policy("graph", str(folder)).record
         assert play.in_env(env).max_turns == turns
 
 

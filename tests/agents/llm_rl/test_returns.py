@@ -22,7 +22,7 @@ from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_bench.matrix import Matrix, expand
-from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_envs._records.splits import warn_once
 
 CAVE, UNSAVED = f"{cave.__file__}:Cave", f"{cave.__file__}:UnsavedCave"
