@@ -81,7 +81,12 @@ class GraphMethod(LatentMethod):
         self._stored_commands = read_needed_commands(policy)
 
     def _held_out_actor(self, player: BaseActor, **kwargs: Any) -> BaseActor:
-        """Return ``player`` with the policy's stop scores and unlisted commands."""
+        """Return ``player`` with the policy's stop scores and unlisted commands.
+
+        A prior that plays ``alone`` is a control, and gets nothing that training has found.
+        """
+        if kwargs.get("alone"):
+            return player
         needed = self._stored_commands
         if needed is None:
             section = self.settings.exploring or self.settings.frontier
