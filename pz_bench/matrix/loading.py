@@ -179,7 +179,8 @@ def apply_override(values: Mapping[str, Any], override: str) -> dict[str, Any]:
             f"--set {override}: unknown key `{keys[0]}`.{hint} Known: {', '.join(known)}"
         )
     for row in _entries(result, "rows"):
-        _put(row, keys, value, override)
+        if not (keys == ["models"] and _is_scripted_control(row, result)):
+            _put(row, keys, value, override)
     for entry in _entries(result, "adjust"):
         held = entry.get(keys[0])
         if isinstance(held, dict) and len(keys) == 1 and isinstance(value, dict):
@@ -187,6 +188,16 @@ def apply_override(values: Mapping[str, Any], override: str) -> dict[str, Any]:
         elif held is not None and (len(keys) == 1 or (isinstance(held, dict) and keys[1] in held)):
             _put(entry, keys, value, override)
     return result
+
+
+def _is_scripted_control(row: Mapping[str, Any], matrix: Mapping[str, Any]) -> bool:
+    """Return whether a row is a control whose model is a script, which no other model replaces."""
+    models = row.get("models") or [""]
+    scripts = all(
+        str(model).startswith("scripted:")
+        for model in ([models] if isinstance(models, str) else models)
+    )
+    return scripts and row.get("label", "") in (matrix.get("controls") or ())
 
 
 def _entries(values: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
