@@ -411,7 +411,7 @@ class OpenAIModel(ChatModel):
             self._warn_once(
                 "the model `%s` spent all %d tokens of a reply on reasoning, and gave no answer. "
                 "Allow more: `--set agent_kwargs.max_new_tokens=8192` for pz-bench, "
-                "`--set max_new_tokens=8192` for pz-agents",
+                "`--set max_new_tokens=8192` for pz-agents. Competition math needs 32768",
                 request.max_new_tokens,
             )
         return replace(completion, record=record.to_json())
