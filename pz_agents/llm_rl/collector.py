@@ -34,12 +34,14 @@ from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, evaluate, summarize
 from pz_agents.rollout.request_log import floor_stopped
+from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory
 from pz_envs.catalog import count_tasks, families
 from pz_envs.seeding import derive_seed
+from pz_envs.textenv import TextEnv, text_env
 
 if TYPE_CHECKING:
     from pz_agents.llm_rl.rewards import Rewards
@@ -189,7 +191,8 @@ class Player:
             step=step,
         )
         with contextlib.ExitStack() as stack:
-            context = replace(context, state=stack.enter_context(self.state.restore()))
+            stack.enter_context(seed_global_generators(settings.seed, "program", tasks[0].group_id))
+            context = replace(context, state=stack.enter_context(self.state.lend_to_program()))
             if isinstance(self.agent, FrozenAgent):  # the algorithm needs the ZeroShot itself
                 agent = self.agent.learner.restore(self.agent.state, training=True)
                 context = replace(context, agent=stack.enter_context(agent))
@@ -467,4 +470,14 @@ def env_factory(
     count = min(settings.concurrency, settings.groups_per_step * settings.group_size)
     sized = capacity_kwargs(environment.row, count)
     kwargs = {"admissible_commands": commands, **sized, **environment.env_kwargs}
-    return partial(make_env, purpose=split, **kwargs)
+    make = _make_bare_env if settings.agent_kwargs.get("bare_commands") else make_env
+    return partial(make, purpose=split, **kwargs)
+
+
+def _make_bare_env(env_id: str, **kwargs: Any) -> TextEnv:
+    """Return a game that takes each command as it is, also those that a branch sends again."""
+    from pz_envs.catalog import make_env
+
+    env = make_env(env_id, **kwargs)
+    text_env(env)._takes_bare_commands = True
+    return env

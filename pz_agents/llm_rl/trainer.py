@@ -27,6 +27,7 @@ from pz_agents.cluster.placement import reserve_resources
 from pz_agents.data.mixture import ORDERED, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.learner.memory import advice, shortened_context
+from pz_agents.learner.unsampled import note_stale
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, find_first_group
 from pz_agents.llm_rl.environments import evaluation_in
@@ -43,6 +44,7 @@ from pz_agents.rollout.loop import FailureBudget
 from pz_agents.rollout.request_log import RequestWarnings
 from pz_agents.rollout.store import Role, check_free
 from pz_agents.runtime import open_runtime
+from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors, write_tensors
 from pz_agents.training.configure.default_rate import warn_of_high_rate
@@ -272,12 +274,13 @@ class LanguageModelTrainer(Trainer):
 
     def learn(self, step: int) -> dict[str, float]:
         """Update the policy from the collected episodes and return the step's metrics."""
-        episodes = self._episodes
+        episodes, seed = self._episodes, self.settings.seed
         if self.settings.malformed_penalty and not self._penalty_metrics:
             self._probe_penalty(step)
         with self.state.restore() as state:
-            context = CreditContext(step, state, self._fetch_policy, self.learner.score_rows)
-            rows, credit_metrics = self._compute_advantages(episodes, context)
+            context = CreditContext(step, state, self._fetch_policy, self.learner.score_rows, seed)
+            with seed_global_generators(seed, "credit", step):
+                rows, credit_metrics = self._compute_advantages(episodes, context)
             if self.state.has_memory:
                 self._fetch_policy()  # its `learn` may call the model
             learned = self.state.learn(step, episodes, state)
@@ -300,7 +303,11 @@ class LanguageModelTrainer(Trainer):
 
         if self.learner.device.type != "cpu":
             self.policy.clear_caches()  # the update outdates them, and needs their memory
-        update_metrics = update_policy(self.learner, step, rows)
+        # With either setting, the learner allows for older weights already.
+        if self.settings.correction == "none" and not self.settings.max_staleness:
+            rows = [note_stale(row, self.policy.version) for row in rows]
+        with seed_global_generators(seed, "loss", step):
+            update_metrics = update_policy(self.learner, step, rows)
 
         self._is_committing = True
         self.policy.version = self.learner.updates
