@@ -21,6 +21,7 @@ import typer
 
 from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.repeated_options import WarningGroup
+from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
 from pz_bench._legacy.cli import add_old_commands, add_old_status_keys
 from pz_bench.commands import options
@@ -122,6 +123,7 @@ def run(
     data: options.DataOption = None,
     details: options.DetailsOption = False,
     as_run: options.AsRunOption = False,
+    concurrency: ConcurrencyOption = None,
 ) -> None:
     """Measure the pending cells and write the leaderboard.
 
@@ -133,6 +135,7 @@ def run(
     from pz_agents.runtime._gpus import assume_gpus
 
     show_wait("reading the matrix")
+    from pz_agents.models.throttle import limit_concurrency
     from pz_bench.commands import notes
     from pz_bench.commands.live import LiveWriter
     from pz_bench.commands.measuring import default_out, measure_selection
@@ -147,7 +150,7 @@ def run(
     )  # fmt: skip
     chosen = selection.matrix
     out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
-    with LiveWriter(runs, chosen, out, console) as page:
+    with limit_concurrency(concurrency), LiveWriter(runs, chosen, out, console) as page:
         cells = measure_selection(
             selection, runs, console, warn, workers=jobs, ray=ray, gpus=gpus, limit=limit,
             retry_failed=retry_failed, fresh=fresh or (), gpu_price=gpu_price, page=page,

@@ -17,6 +17,7 @@ import pydantic
 from rich.console import Console
 
 from pz_agents.algorithms import ALGORITHMS, Algorithm
+from pz_agents.models.throttle import limit_concurrency
 from pz_agents.sdk.object_names import name_of
 from pz_bench import report, store
 from pz_bench.cell import code_version
@@ -157,6 +158,7 @@ def run(
     fresh: Any = (),
     retry_failed: bool = False,
     progress: bool = True,
+    concurrency: int | None = None,
 ) -> Results:
     """Measure the pending cells of a matrix and write its leaderboard, as ``pz-bench run`` does.
 
@@ -176,6 +178,7 @@ def run(
         fresh: cell ids, algorithms or ``"all"``, to be measured again.
         retry_failed: measure failed cells and failed episodes again.
         progress: print how far the cells are.
+        concurrency: most episodes and open API requests of a cell; None adapts it to the API.
 
     Raises:
         ConfigError: the matrix or an argument is wrong; nothing was measured.
@@ -205,7 +208,8 @@ def run(
     console = Console(force_jupyter=False, force_terminal=False, quiet=not progress)
     name = selection.matrix.name
     folder = Path(out).expanduser() if out else default_out(store_folder, name)
-    with LiveWriter(store_folder, selection.matrix, folder, console) as page:
+    writer = LiveWriter(store_folder, selection.matrix, folder, console)
+    with limit_concurrency(concurrency), writer as page:
         cells = measure_selection(
             selection, store_folder, console, warn, workers=jobs, retry_failed=retry_failed,
             fresh=names(fresh), page=page,

@@ -22,6 +22,16 @@ DATA_HELP = (
     "Chats or questions: JSON Lines, JSON, CSV, TSV, xlsx, Parquet, a folder of shards or a hub id."
 )
 
+ConcurrencyOption = Annotated[
+    int | None,
+    typer.Option(
+        "--concurrency",
+        metavar="N",
+        min=1,
+        help="Most episodes, and most open API requests, of one evaluation. With an API, the "
+        "default starts at 16 and adapts to the server.",
+    ),
+]
 MaxUsdOption = Annotated[
     float | None,
     typer.Option(min=0, metavar="USD", help="Stop when API models have billed so many dollars."),

@@ -17,6 +17,7 @@ import typer
 from pz_agents.commands.shared import (
     DATA_HELP,
     MODEL_HELP,
+    ConcurrencyOption,
     JsonOption,
     MaxUsdOption,
     PricesOption,
@@ -35,7 +36,7 @@ _SLOTS = 64
 """Episodes that a trained method's agent has room for by default."""
 _ONE_AT_A_TIME = (
     "--concurrency has no effect: the agent plays one episode at a time, so that its memory holds. "
-    "If it has none, give it the attribute one_episode_at_a_time = False"
+    "If it has none, give it the attribute concurrent_calls = True"
 )
 
 
@@ -75,10 +76,7 @@ def evaluate(
         int | None,
         typer.Option(help="Most turns of an episode. [default: the run's, else the game's]", min=1),
     ] = None,
-    concurrency: Annotated[
-        int | None,
-        typer.Option(help="Episodes alive at once. [default: 16, or an API model's]", min=1),
-    ] = None,
+    concurrency: ConcurrencyOption = None,
     settings: Annotated[
         list[str],
         typer.Option("--set", metavar="KEY=VALUE", help="An agent option, e.g. temperature=0.7."),
@@ -104,7 +102,8 @@ def evaluate(
     from pz_agents.evaluation.trained import load_player
     from pz_agents.models import load_model
     from pz_agents.models.bundled_tasks import describe_unfit_model
-    from pz_agents.rollout.loop import plays_one_at_a_time
+    from pz_agents.models.throttle import limit_concurrency
+    from pz_agents.rollout.overlap import choose_concurrency, plays_one_at_a_time
     from pz_agents.sdk.changes import describe_change, watch_changes
     from pz_envs.catalog import find
     from pz_envs.errors import ConfigError
@@ -148,9 +147,8 @@ def evaluate(
         say(f"warning: {unfit}", err=True)
     has_limit = bool(max_turns or policy.record.in_env(row.id).max_turns)
     asks_for_batches = concurrency is not None and concurrency > 1
-    concurrency = concurrency or _default_concurrency(model)
-    with _meter(max_usd, prices or ()):
-        room = {"slots": max(concurrency, _SLOTS)} if policy.is_method else {}
+    with _meter(max_usd, prices or ()), limit_concurrency(concurrency):
+        room = {"slots": max(concurrency or 0, _SLOTS)} if policy.is_method else {}
         loaded = load_model(policy.name) if has_model else None
         player = load_player(policy, evaluation, loaded, **room)
         if policy.agent == "tools" and (names := getattr(player, "tool_names", ())):
@@ -158,7 +156,7 @@ def evaluate(
         if asks_for_batches and plays_one_at_a_time(player):
             say(f"warning: {_ONE_AT_A_TIME}", err=True)
         watched = watch_changes(player, getattr(player, "model", None))
-        played = _play(watched, evaluation, count, concurrency, has_limit=has_limit)
+        played = _play(watched, evaluation, count, choose_concurrency(player), has_limit=has_limit)
     _report(played, policy.name, as_json)
     with interruptible():
         if change := describe_change(watched):
@@ -224,15 +222,6 @@ def _meter(max_usd: float | None, prices: Sequence[str]) -> Iterator[None]:
         check_no_refusal(folder)
 
 
-def _default_concurrency(model: str) -> int:
-    """Return 16, or as many episodes as an API model may have open requests."""
-    if not model.startswith("openai:"):
-        return 16
-    from pz_agents.models.openai import parse_spec
-
-    return max(parse_spec(model)[2].concurrency, 16)
-
-
 def _read_count(episodes: str) -> int | None:
     """Return the number that ``-n`` gives; None for ``all``."""
     from pz_agents.rollout.evaluate import check_episodes
@@ -259,7 +248,12 @@ def _measure_loss(model: str, chats: Mixture, count: int, as_json: bool) -> None
 
 
 def _play(
-    player: Agent, evaluation: Evaluation, count: int | None, concurrency: int, *, has_limit: bool
+    player: Agent,
+    evaluation: Evaluation,
+    count: int | None,
+    concurrency: int | None,
+    *,
+    has_limit: bool,
 ) -> list[Trajectory]:
     """Play ``evaluation``; unless it ``has_limit``, with the turn limit that the game shows."""
     from pz_agents.evaluation.progress import Progress

@@ -183,6 +183,8 @@ class Throttle:
 @contextlib.contextmanager
 def limit_concurrency(limit: int | None) -> Iterator[None]:
     """Give ``limit`` to the API models that the block loads, also in processes that it starts."""
+    if limit is not None and not (isinstance(limit, int) and limit >= 1):
+        raise ConfigError(f"concurrency must be at least 1; got {limit!r}")
     before = os.environ.get(CONCURRENCY_VARIABLE)
     if limit is not None:
         os.environ[CONCURRENCY_VARIABLE] = str(limit)

@@ -15,6 +15,12 @@ def capacity_kwargs(row: EnvRow, count: int) -> dict[str, Any]:
     return {"heap_mb": heap_for(count)} if needs_more else {}
 
 
+def count_roomy(row: EnvRow, env_kwargs: Mapping[str, Any]) -> int | None:
+    """Return how many environments fit well into an engine that may already run; None: any."""
+    capacity = find_capacity(row, {"heap_mb": DEFAULT_HEAP_MB, **env_kwargs})
+    return capacity and max(capacity * 3 // 4, 1)  # the rest is for the garbage collector
+
+
 def find_capacity(row: EnvRow, env_kwargs: Mapping[str, Any]) -> int | None:
     """Return how many environments the user's own arguments leave room for; None: any number."""
     is_limited = row.family == "scienceworld" and "heap_mb" in env_kwargs

@@ -16,11 +16,12 @@ from typing import Any, Literal
 
 from pz_agents.config.differences import describe_other_play
 from pz_agents.protocols import Agent, AgentFunction, PlaysEpisodes
-from pz_agents.rollout.capacity import capacity_kwargs
+from pz_agents.rollout.capacity import capacity_kwargs, count_roomy
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.evaluation import Evaluation, LoadedRun, list_differences
 from pz_agents.rollout.failures import count_failed_as_worst, select_scored
 from pz_agents.rollout.loop import run_episodes
+from pz_agents.rollout.overlap import choose_concurrency
 from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs import catalog
@@ -124,6 +125,7 @@ def play_held_out(
         first_seed: environment seed of episode 0, where ``make`` numbers its tasks itself.
         **options: of ``run_episodes``; the episodes do not depend on the ``seed`` among them.
             ``seed`` may be left out. Without ``limits``, the game's own turn limit holds.
+            Without ``concurrency``, it adapts to the agent's API, or is 16.
 
     Raises:
         ConfigError: the environment cannot be made so, ``all`` its tasks cannot be counted, or
@@ -139,10 +141,14 @@ def play_held_out(
             options["limits"] = Limits(turns=find_turn_limit(env_id, kwargs))
     warn_of_short_limit(env_id, kwargs, options["limits"].turns)
     options.setdefault("seed", 0)
+    options.setdefault("concurrency", choose_concurrency(player))
+    if options["concurrency"] is None and not options["limits"].seconds:
+        with contextlib.suppress(ConfigError):
+            options["concurrency"] = count_roomy(catalog.find(env_id), kwargs)
     if make is None:
         if run := getattr(player, "loaded_run", None):
             _warn_of_other_play(run, env_id, kwargs, options["limits"], options["seed"])
-        settings = held_out_kwargs(player, env_id, kwargs, options.get("concurrency", 1))
+        settings = held_out_kwargs(player, env_id, kwargs, options["concurrency"])
         make = partial(catalog.make_env, purpose="eval", **settings)
     if episodes == "all":
         episodes = catalog.count_tasks(env_id, **kwargs)
@@ -165,11 +171,11 @@ def _warn_of_other_play(
 
 
 def held_out_kwargs(
-    agent: Agent, env_id: str, env_kwargs: Mapping[str, Any], concurrency: int
+    agent: Agent, env_id: str, env_kwargs: Mapping[str, Any], concurrency: int | None
 ) -> dict[str, Any]:
     """Return the arguments of the games in which ``agent`` plays so many episodes at once."""
     commands = True if getattr(agent, "needs_admissible_commands", False) else None
-    sized = capacity_kwargs(catalog.find(env_id), concurrency)
+    sized = capacity_kwargs(catalog.find(env_id), concurrency or 1)
     return {"admissible_commands": commands, **sized, **env_kwargs}
 
 

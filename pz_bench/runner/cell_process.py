@@ -29,6 +29,7 @@ from pz_agents.errors import AgentError, ModelError
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
 from pz_agents.models.transport import prefer_transport
+from pz_agents.rollout import overlap
 from pz_agents.rollout.episode import MakeEnv, has_open_slots
 from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.training import checkpoint
@@ -386,7 +387,7 @@ def _update_cell(folder: Path, **values: Any) -> None:
 
 
 def choose_concurrency(spec: CellSpec, model: LanguageModel | None) -> int:
-    """Return how many episodes are evaluated at once."""
+    """Return how many episodes are evaluated at once, unless the user or an API decides it."""
     concurrency = _CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY
     if tokens := getattr(model, "cpu_cache_tokens", 0):
         # An episode that loses its KV cache is read again in every turn.
@@ -394,8 +395,6 @@ def choose_concurrency(spec: CellSpec, model: LanguageModel | None) -> int:
         concurrency = min(concurrency, max(fitting, _CONCURRENCY))
     if spec.algorithm == LEARN:
         concurrency = training_settings(spec).concurrency
-    if "openai:" in (spec.model or ""):
-        concurrency = max(concurrency, getattr(model, "concurrent_requests", 0))
     return concurrency
 
 
@@ -411,7 +410,10 @@ def _evaluate(
     decode = None if model is None else model.decode
     tokenizer = getattr(model, "chat", None) or getattr(model, "_chat", None)
     decode_prompt = getattr(tokenizer, "decode_prompt", None)
-    evaluation, concurrency = store.read_cell(folder).evaluation, choose_concurrency(spec, model)
+    evaluation, default = store.read_cell(folder).evaluation, choose_concurrency(spec, model)
+    concurrency = overlap.choose_concurrency(agent, default)
+    if concurrency is None and "concurrency" in spec.train:  # a given limit is never passed
+        concurrency = default
     assert evaluation is not None
     kwargs = held_out_kwargs(agent, spec.env, evaluation.env_kwargs, concurrency)
     make_game: MakeEnv = partial(catalog.make_env, purpose="eval", **kwargs)

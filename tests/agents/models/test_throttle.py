@@ -65,7 +65,13 @@ def test_dollar_limit_is_passed_by_at_most_16_requests(tmp_path, flag):
     ):
         ask(load_model(server.spec), 400)
     assert 200 <= len(server.seen) <= 200 + FIRST_LIMIT
-    assert not flag or server.most_open > FIRST_LIMIT
+
+
+def test_dollar_limit_allows_more_requests_while_much_is_left(tmp_path):
+    prices = {"m": Price(read=0, write=100)}
+    with CrowdedServer() as server, meter_run(tmp_path, 2.0, prices), limit_concurrency(250):
+        ask(model := load_model(server.spec), 1)
+    assert 100 < model.throttle.limit < 200
 
 
 def test_bad_concurrency_variable_is_named(monkeypatch):
