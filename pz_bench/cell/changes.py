@@ -26,6 +26,7 @@ from pz_agents.models._specs import find_folder
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
 from pz_agents.policy_records.play import FILE as PLAY_FILE
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_bench.cell.contents import find_own_file
@@ -58,6 +59,8 @@ class _Stored(Protocol):
     def spec(self) -> Spec: ...
     @property
     def identity(self) -> Mapping[str, Any]: ...
+    @property
+    def given(self) -> Mapping[str, Any]: ...
     @property
     def release(self) -> str: ...
     @property
@@ -268,6 +271,26 @@ def _trained_users_agent(cell: _Stored) -> bool:
     agent = str(cell.identity.get("spec", {}).get("train", {}).get("agent", ""))
     is_users = ":" in agent and not command_prefix(agent)
     return cell.spec.algorithm != "learn" and (is_users or agent == "own-examples")
+
+
+def _may_be_runs_agent(cell: _Stored) -> bool:
+    """Return whether a run's model played in the agent of that run, unless that is the default."""
+    spec = cell.spec
+    run = None if spec.is_trained or spec.run_method else read_run_settings(spec.model or "")
+    if run is None or (run.get("agent", "zeroshot") == "zeroshot" and not run.get("agent_kwargs")):
+        return False
+    files = (Path(name.partition(":")[0]).name for name in (run.get("agent", ""), spec.algorithm))
+    return len(set(files)) == 1
+
+
+def _has_sources_turns(cell: _Stored) -> bool:
+    """Return whether a test set had another game's turn limit, although the matrix gave none."""
+    spec = cell.spec
+    if spec.trained_on is None or "max_turns" in cell.given:
+        return False
+    with suppress(ConfigError):  # the game's package may not be here
+        return find(spec.source.env).max_turns == spec.max_turns != find(spec.env).max_turns
+    return False
 
 
 def _trained_users_algorithm(cell: _Stored) -> bool:
@@ -532,6 +555,16 @@ CHANGES = (
     Change("old-lists", "0.12.0", MARK,
            "a prompt that was too long, if any was, lost old turns and kept old lists of commands",
            stored=_may_have_overflowed),
+    Change("runs-agent", "0.12.0", MARK,
+           "the agent that a model was trained in did not get its run's settings",
+           stored=_may_be_runs_agent),
+    Change("test-turns", "0.12.0", MARK,
+           "a column of `tests` had the turn limit of the training game",
+           stored=_has_sources_turns),
+    Change("stopped-prior", "0.12.0", MARK,
+           "a prior that played alone was stopped at the best score of the search",
+           stored=lambda cell: cell.spec.agent_kwargs.get("mode") in ("llm", "prior")
+           and any(episode.truncated == "stopped" for episode in cell.episodes)),
 )
 # fmt: on
 

@@ -1,6 +1,7 @@
 """Counters in a text, the novelty of what undoes, direct returns, and a turn limit that grows."""
 
 import json
+from collections import UserDict
 
 import numpy as np
 import pytest
@@ -222,3 +223,26 @@ def test_the_policy_of_exploring_stops_at_the_best_score_only_if_asked(
     )
     [episode] = play_held_out(pz_agents.load_agent(policy), env, 1, limits=Limits(turns=11))
     assert [step.action for step in episode.steps] == ["on"] * 10 + ["stay" if stops else "on"]
+
+
+def test_prior_alone_gets_no_stop_score(tmp_path, monkeypatch):
+    monkeypatch.setattr("pz_agents.go_explore.stopping.find_stop_command", lambda env: "stay")
+    monkeypatch.setattr("pz_agents.go_explore.method.read_stop_scores", lambda policy: ZeroScores())
+    env, section = f"{__name__}:Road", {"fit_updates": 0, "new_best_updates": 0}
+    sizes = {"steps": 1, "turns_per_step": 12, "verdict_episodes": 0, "eval_episodes": 0}
+    given = {"preset": "exploring", "model": "tiny", "exploring": section, **sizes}
+    pz_agents.train(algorithm="priorzero", env=env, out=tmp_path, **given)
+    for mode, ending in (("both", "stopped"), ("llm", "turns")):
+        agent = pz_agents.load_agent(tmp_path, kwargs={"mode": mode})
+        [episode] = play_held_out(agent, env, 1, limits=Limits(turns=2))
+        assert episode.truncated == ending
+
+
+class ZeroScores(UserDict):
+    """A stop score of 0 for every first state."""
+
+    def __bool__(self):
+        return True
+
+    def get(self, place, default=None):
+        return 0.0
