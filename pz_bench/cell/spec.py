@@ -37,7 +37,7 @@ class CellSettings(Settings):
     """Turns an episode may take; in a matrix the environment's own, if it is not set."""
 
     max_tokens: int = pydantic.Field(default=100_000, ge=1)
-    """Tokens a model may read and write in an episode."""
+    """Tokens a model may sample in an episode."""
 
     max_seconds: float | None = pydantic.Field(default=None, gt=0)
     """Wall-clock seconds an episode may take; None: as many as it needs, so that the machine's

@@ -19,6 +19,7 @@ from pz_agents.models.openai.context import Estimate
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.protocol import ChatModel, Completion, GenerateRequest
 from pz_agents.prompting.conversation import NATIVE
+from pz_agents.prompting.reflexion import Reflexion
 from pz_agents.rollout.probe import Move
 from pz_agents.sdk.loading import load_agent
 from pz_agents.types import shared_length
@@ -108,10 +109,16 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     count = min(spec.episodes, max(_SIMULATED_TURNS // longest, 1))
     for episodes in filter(None, (game.by_expert[:count], game.by_chance[:count])):
         total = sum_spending(play(moves, longest, thought) for moves in episodes)
-        means.append(_scale(total, spec.episodes * getattr(agent, "_attempts", 1) / len(episodes)))
+        means.append(_scale(total, spec.episodes / len(episodes)))
     high = max(means)._replace(cached_tokens=0)
+    if isinstance(agent, Reflexion):
+        # A reflection reads the whole attempt, which has up to twice the tokens of a mean prompt.
+        count = spec.episodes * (agent._attempts - 1)
+        read = 2 * high.prompt_tokens // high.requests
+        reflections = _scale(Spending(read, agent._reflection_tokens, requests=1), count)
+        high = sum_spending([_scale(high, agent._attempts), reflections])
     # Who sets a reply limit expects reasoning, which is billed and not read again.
-    reasoning = round(high.requests * USED_REPLY * kwargs.get("max_new_tokens", 0))
+    reasoning = round(high.requests * USED_REPLY * (kwargs.get("max_new_tokens") or 0))
     high = high._replace(sampled_tokens=max(high.sampled_tokens, reasoning))
     return BillRange(_scale(low, spec.episodes * _LOW_MARGIN), high, shortest, longest)
 

@@ -54,18 +54,21 @@ class ProbedGame(NamedTuple):
     def find_longest(self, max_turns: int) -> int:
         """Return the most turns of an episode: ``max_turns``, unless the game ends sooner.
 
-        It does if all episodes ended and none came back to a text, where a player could loop.
+        It does if all episodes ended, and either at one turn or without a loop that a player could
+        repeat.
         """
         episodes = [*self.by_expert, *self.by_chance]
         lengths = set(map(len, episodes))
         have_ended = all(moves[-1].is_last for moves in episodes)
         if not have_ended or len(self.by_chance) < _FEWEST_ENDINGS:
             return max_turns
-        if len(lengths) == 1:
-            return min(*lengths, max_turns)
+        losses = [len(moves) for moves in episodes if not moves[-1].next_info["success"]]
+        has_own_limit = len(losses) >= _FEWEST_ENDINGS and min(losses) == max(lengths)
+        if len(lengths) == 1 or has_own_limit:
+            return max(lengths)
         has_loop = any(len({move.observation for move in moves}) < len(moves) for moves in episodes)
         # Where random play only loses, a better player may last much longer.
-        has_win = any(moves[-1].next_info["success"] for moves in episodes)
+        has_win = len(losses) < len(episodes)
         return min(2 * max(lengths), max_turns) if has_win and not has_loop else max_turns
 
 

@@ -11,10 +11,13 @@ from typing import Any, NamedTuple
 
 from pz_agents.config.differences import spell_setting
 from pz_agents.learner.memory import size_text
+from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.models.prices import Price, price_of, without_address
 from pz_agents.training.configure.origins import flatten_settings
 from pz_bench import store
+from pz_bench.cell import CellSpec
 from pz_bench.runner.allowance import api_models
+from pz_bench.runner.bill_range import BILL_ASSUMPTIONS
 from pz_bench.runner.downloads import list_models
 from pz_bench.runner.estimates import (
     Estimate,
@@ -41,6 +44,9 @@ _START_SECONDS, _TORCH_START_SECONDS = 2, 15
 
 _CPU_RANGE = (0.5, 2.5)
 """Real CPU time over its estimate, roughly. A first matrix, which compiles kernels, took 2.2."""
+
+_REASONING = 1000
+"""Further tokens of a reply, whose price a plan states."""
 
 _MOST_DIFFERENCES = 2
 """Settings that a line shows to tell its cell from others of the same title."""
@@ -71,8 +77,33 @@ class Line:
     is_refused: bool = False
 
     def usd(self, gpu_price: float) -> float:
-        """Return what the cell is estimated to cost, in dollars."""
-        return expected(self.job.spec, self.estimate, self.price, gpu_price).usd + self.served_usd
+        """Return what the cell is estimated to cost, in dollars; of a range, its upper end."""
+        if self.job.bill and self.price:
+            return self.price.usd(self.job.bill.high) + self.served_usd
+        return (
+            expected(_shorten(self.job), self.estimate, self.price, gpu_price).usd + self.served_usd
+        )
+
+    def least_usd(self, gpu_price: float) -> float:
+        """Return the lower end of the cell's range; without a range, its estimate."""
+        if self.job.bill and self.price:
+            return self.price.usd(self.job.bill.low) + self.served_usd
+        return self.usd(gpu_price)
+
+
+def _shorten(job: Job) -> CellSpec:
+    """Return a job's cell with no more turns than its game was seen to have."""
+    if job.longest in (None, job.spec.max_turns):
+        return job.spec
+    return job.spec.model_copy(update={"max_turns": job.longest})
+
+
+def _add_bill(job: Job, guess: Estimate) -> Estimate:
+    """Put the tokens that an API model bills at the turn limit in place of the assumed ones."""
+    if job.bill is None:
+        return guess
+    high = job.bill.high
+    return replace(guess, prompt_tokens=high.prompt_tokens, sampled_tokens=high.sampled_tokens)
 
 
 def _add_start(job: Job, guess: Estimate) -> Estimate:
@@ -90,7 +121,7 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
     prompts = {job.id: find_prompt_tokens(job) for job in jobs}
     guesses = {
         job.id: estimate(
-            job.spec,
+            _shorten(job),
             known.get(sister_key(job.spec)),
             job.need,
             prompts.get(job.source or job.id),
@@ -98,7 +129,7 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
         )
         for job in jobs
     }
-    guesses = {job.id: _add_start(job, guesses[job.id]) for job in jobs}
+    guesses = {job.id: _add_bill(job, _add_start(job, guesses[job.id])) for job in jobs}
     bookings = _book(jobs, guesses, node)
     return [
         Line(
@@ -106,8 +137,8 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
             guesses[job.id],
             price_of(job.spec.model, prices),
             bookings.get(job.id, ()),
-            estimate_prior_usd(job.spec, prices, job.prompts)
-            + estimate_learning_usd(job.spec, prices),
+            estimate_prior_usd(_shorten(job), prices, job.prompts)
+            + estimate_learning_usd(_shorten(job), prices),
             unpriced=_list_unpriced(job, prices),
             is_refused=job.state == "not_run" and explain_refusal(job.spec) is not None,
         )
@@ -190,8 +221,9 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         f"at most {sums['turns']:,} turns of evaluation, "
         f"about {_count_text(sums['tokens'])} tokens, "
         f"{_total_text(sums['gpu_hours'], sums['core_hours'])}, "
-        f"{_cost_text(sums['usd'], sums['unpriced'])}"
+        f"{_cost_text(sums['least_usd'], sums['usd'], sums['unpriced'])}"
     )
+    rows += _describe_range(cells)
     if refused:
         rows.append(f"{refused} cells cannot run on any machine; the reasons follow the table")
     if builds := sums["models_to_build"]:
@@ -258,11 +290,35 @@ def _total_text(gpu_hours: float, core_hours: float) -> str:
     return " and ".join(texts) or "no estimate of the time"
 
 
-def _cost_text(usd: float, unpriced: Sequence[str]) -> str:
+def _cost_text(least_usd: float, usd: float, unpriced: Sequence[str]) -> str:
+    dollars = f"${usd:,.2f}"
+    if least_usd < usd:
+        dollars = f"{_dollars_text(least_usd)} to {_dollars_text(usd)}"
     if not unpriced:
-        return f"${usd:,.2f}"
-    known = f"at least ${usd:,.2f}, with " if usd >= 0.01 else ""
+        return dollars
+    known = f"at least {dollars}, with " if usd >= 0.01 else ""
     return f"{known}no price for {', '.join(unpriced)} (--price)"
+
+
+def _dollars_text(usd: float) -> str:
+    return f"${usd:,.2f}" if usd >= 0.1 else f"${usd:.4f}"
+
+
+def _describe_range(cells: Sequence[Line]) -> list[str]:
+    """Return a line on what the ends of the dollars' range stand for, if there is one."""
+    priced = [(line.job.bill, line.price) for line in cells if line.job.bill and line.price]
+    if not priced:
+        return []
+    shortest = min(bill.shortest for bill, _ in priced)
+    longest = max(bill.longest for bill, _ in priced)
+    high = sum_spending(bill.high for bill, _ in priced)
+    more = sum(price.usd(Spending(0, _REASONING * bill.high.requests)) for bill, price in priced)
+    return [
+        f"the range is from scripted episodes: an early end after {count(shortest, 'turn')}, or "
+        f"{count(longest, 'turn')} with replies of {high.sampled_tokens / high.requests:,.0f} "
+        f"tokens. Every {_REASONING:,} tokens of reasoning in each reply add up to "
+        f"{_dollars_text(more)}"
+    ]
 
 
 def _describe_prompts(cells: Sequence[Line]) -> list[str]:
@@ -276,6 +332,8 @@ def _describe_prompts(cells: Sequence[Line]) -> list[str]:
 
 
 def _describe_assumptions(plan: Sequence[Line]) -> str:
+    if plan and all(line.job.bill for line in plan):
+        return BILL_ASSUMPTIONS
     rehearsed = any(line.job.rehearsal for line in plan)
     on_gpus = any(line.estimate.gpus for line in plan)
     return assumptions(rehearsed, measured=any(line.job.prompts for line in plan), on_gpus=on_gpus)
@@ -346,6 +404,7 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
             "hours": line.estimate.hours,
             "measured": line.estimate.measured,
             "usd": round(line.usd(gpu_price), 6),
+            "least_usd": round(line.least_usd(gpu_price), 6),
             "unpriced": list(line.unpriced),
             "source": line.job.source or None,
             "fits": line.job.fits,
@@ -383,12 +442,13 @@ def _sum_unfinished(plan: Sequence[Line], gpu_price: float) -> Mapping[str, Any]
         "node_hours": max((booking.end for booking, _ in booked), default=0.0),
         "peak_bytes": max(on_disk, default=0),
         "kept_bytes": sum(disk.kept for _, disk in trainings),
-        "turns": sum(line.job.spec.episodes * line.job.spec.max_turns for line in left),
+        "turns": sum(line.job.spec.episodes * _shorten(line.job).max_turns for line in left),
         "tokens": sum(guess.prompt_tokens + guess.sampled_tokens for guess in guesses),
         "gpu_hours": sum(guess.gpu_hours for guess in guesses),
         "core_hours": sum(on_cores) + sum(builds.values()),
         "models_to_build": builds,
         "usd": sum(line.usd(gpu_price) for line in left),
+        "least_usd": sum(line.least_usd(gpu_price) for line in left),
         "unpriced": sorted({model for line in left for model in line.unpriced}),
     }
 

@@ -26,6 +26,7 @@ from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.prompting.conversation import Conversation, find_template, for_family, write_reply
 from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec, canonical, training_settings
+from pz_bench.runner.allowance import api_models
 from pz_bench.runner.bill_range import measure_bill
 from pz_bench.runner.estimates import sister_key
 from pz_bench.runner.evaluation import agent_kwargs_of, env_kwargs_of
@@ -85,7 +86,8 @@ def _needs_probe(spec: CellSpec) -> bool:
     row = catalog.find(spec.env)
     if spec.protocol or catalog.missing(row):
         return False
-    return _is_billed(spec) or (row.family not in catalog.families() and spec.max_turns > 1)
+    is_users = row.family not in catalog.families()
+    return bool(api_models(spec)) or (is_users and spec.max_turns > 1)
 
 
 def measure_prompts(jobs: Sequence[Job]) -> None:

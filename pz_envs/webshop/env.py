@@ -17,6 +17,7 @@ import numpy as np
 
 from pz_envs._editions import warn_once
 from pz_envs._legacy.snapshots import is_same_shop_task
+from pz_envs._records.splits import warn_once as warn_text_once
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 from pz_envs.webshop import _describe_built_in_shop
@@ -114,7 +115,7 @@ class WebShopEnv(TextEnv):
         if source == BUILT_IN:
             warn_once(_describe_built_in_shop())
         elif goals == "human" and len(self._range) < _FEW_GOALS and source == PUBLISHED:
-            warn_once(
+            warn_text_once(
                 f"WebShop-1000 has only {len(self._range)} human goals in the split `{split}`. "
                 "For thousands of tasks, add goals=synthetic"
             )

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from pz_envs._records.splits import warn_once
 from pz_envs.checks import check_env
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, EnvError
@@ -209,6 +210,15 @@ def test_the_oracle_buys_what_the_real_goals_ask_for() -> None:
     assert min(scores) > 0.4
     people = WebShopEnv(source="products_1000", split="all")
     assert all(_play(people, index, "oracle")["success"] for index in range(13))
+
+
+@pytest.mark.data
+def test_small_shop_warns_of_its_few_human_goals(caplog) -> None:
+    _data("products_1000.jsonl.gz")
+    warn_once.cache_clear()
+    WebShopEnv(source="products_1000", split="all")
+    assert "only 13 human goals" in caplog.text
+    assert "goals=synthetic" in caplog.text
 
 
 def _play(env: WebShopEnv, index: int, policy: str) -> dict[str, Any]:
