@@ -18,7 +18,6 @@ from pz_agents.models.openai import parse_spec
 from pz_agents.models.openai.context import Estimate
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.protocol import ChatModel, Completion, GenerateRequest
-from pz_agents.prompting.conversation import NATIVE
 from pz_agents.prompting.reflexion import Reflexion
 from pz_agents.rollout.probe import Move
 from pz_agents.sdk.loading import load_agent
@@ -34,7 +33,7 @@ BILL_ASSUMPTIONS = (
 )
 
 _THOUGHT_TOKENS = 24
-"""A reply's thought at the upper end of a range: one sentence. Half, if none is asked for."""
+"""A reply's thought at the upper end of a range: one sentence."""
 
 PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion")
 """The agents whose prompts pz writes from a template."""
@@ -73,7 +72,8 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     """Return the range of a cell's bill.
 
     The lower end is the cheapest scripted episode, with bare replies and a prompt cache. The upper
-    end repeats the turns of the costlier script up to the limit, with thoughts and without a cache.
+    end repeats each script's turns up to the limit, with thoughts and without a cache. It is the
+    mean of the expert's and of random play, since a player at the limit has done some of each.
 
     Raises:
         PzError: the agent does not take its arguments, or its prompts do not fit.
@@ -103,14 +103,12 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     shortest, longest = min(turns for turns, _ in lengths), game.find_longest(spec.max_turns)
     low = min(play(moves, turns, "") for turns, moves in lengths if turns == shortest)
 
-    is_terse = kwargs.get("template") == NATIVE and game.env.reply_tag != "answer"
-    thought_tokens = _THOUGHT_TOKENS // 2 if is_terse and name != "react" else _THOUGHT_TOKENS
-    thought, means = f"<think>{'word' * thought_tokens}</think>", []
+    thought, means = f"<think>{'word' * _THOUGHT_TOKENS}</think>", []
     count = min(spec.episodes, max(_SIMULATED_TURNS // longest, 1))
     for episodes in filter(None, (game.by_expert[:count], game.by_chance[:count])):
         total = sum_spending(play(moves, longest, thought) for moves in episodes)
         means.append(_scale(total, spec.episodes / len(episodes)))
-    high = max(means)._replace(cached_tokens=0)
+    high = _scale(sum_spending(means), 1 / len(means))._replace(cached_tokens=0)
     if isinstance(agent, Reflexion):
         # A reflection reads the whole attempt, which has up to twice the tokens of a mean prompt.
         count = spec.episodes * (agent._attempts - 1)

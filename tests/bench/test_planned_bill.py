@@ -69,7 +69,7 @@ def test_bill_lies_near_the_upper_end(capsys, env, reply, template):
 
 def test_prompts_are_not_capped_at_max_tokens(capsys):
     words = ["-a", "zeroshot", "-e", "pz/Sokoban-v0", "-n", "1", "--model", API]
-    assert plan(capsys, *words, "--set", "max_turns=300")["tokens"] > 1e6
+    assert plan(capsys, *words, "--set", "max_turns=300")["tokens"] > 150_000
 
 
 def test_game_of_one_turn_is_planned_with_one(capsys, tmp_path):

@@ -16,6 +16,7 @@ from pz_bench.runner.regrading import regrade_cell
 from pz_envs import replies
 from pz_envs.errors import ConfigError
 
+API = "openai:m@http://127.0.0.1:9/v1"
 REPLIES = {
     "remark": "Answer: 3\nI hope this helps!",
     "cut": "Let us go step by step.\nNow we divide both sides by 3 to get the wanted side of it",
@@ -30,7 +31,7 @@ def folder(tmp_path, monkeypatch):
     path.write_text("question,answer\n" + "".join(f"Puzzle {name}?,3\n" for name in REPLIES))
     kwargs = {"path": str(path), "split": "all"}
     spec = CellSpec(
-        algorithm="zeroshot", model="scripted:3", env="pz/Math-v0", env_kwargs=kwargs, episodes=3
+        algorithm="zeroshot", model=API, env="pz/Math-v0", env_kwargs=kwargs, episodes=3
     )
     folder = store.create_cell(tmp_path / "runs", spec, identity(spec))
     model = ScriptedModel(
