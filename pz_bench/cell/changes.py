@@ -565,6 +565,9 @@ CHANGES = (
            "a prior that played alone was stopped at the best score of the search",
            stored=lambda cell: cell.spec.agent_kwargs.get("mode") in ("llm", "prior")
            and any(episode.truncated == "stopped" for episode in cell.episodes)),
+    Change("own-rows", "0.12.0", MARK,
+           "an algorithm's replays, branches or imitated observations, if any, could be wrong",
+           stored=_trained_users_algorithm),
 )
 # fmt: on
 
