@@ -301,7 +301,7 @@ def test_evaluation_leaves_a_loop_while_it_expects_a_reward(value, leaves):
 )
 @pytest.mark.quick
 def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, changes):
-    updates = {"new_best_updates": 1, "fit_updates": 2}
+    updates = {"new_best_updates": 1, "fit_updates": 2, "prior_first": True}
     sizes = {"steps": 3, "turns_per_step": 30, "exploring": updates}
     chosen = settings(env=OTHER_HOUSE, **sizes, **changes)
     train(chosen, tmp_path / "whole")
