@@ -231,6 +231,7 @@ def test_a_store_keeps_the_layout(tmp_path):
 def test_greedy_play_is_not_called_different_from_training():
     row = {"algorithms": ["grpo"], "models": ["mini"], "environments": [LINE]}
     row |= {"agent_kwargs": {"temperature": 0.0, "max_new_tokens": 4}, "train": {"choose": True}}
+    row["max_turns"] = 10
     assert describe_differences(expand(load_matrix({"rows": [row]}))) is None
 
 

@@ -124,13 +124,13 @@ def test_a_cell_plays_as_it_was_trained_unless_the_matrix_differs():
     train = {"max_new_tokens": 5, "temperature": 0.7, "choose": "whole"}
     (job,) = plan("grpo", train=train)
     assert agent_kwargs_of(job.spec) == train
-    assert describe_differences([job.spec]) is None
+    assert "temperature=0.7 (the run: 0.0)" in describe_differences([job.spec])
     jobs = plan(
         "grpo", train=train | {"max_turns": 200}, agent_kwargs={"temperature": 0}, seeds=[0, 1]
     )
     assert describe_differences([job.spec for job in jobs]) == (
-        "the table plays differently than training did: temperature=0 (training: 0.7), "
-        "max_turns=100 (training: 200)"
+        "the table plays differently than a run's verdict: max_turns=100 (the run: 200). "
+        "--as-run plays as the verdict does"
     )
 
 
