@@ -1,12 +1,23 @@
-"""Sizes an engine that all environments of a process share by how many of them are open."""
+"""How many environments can be open at once, in the host's memory and in an engine they share."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any
 
 from pz_envs.families import EnvRow
 from pz_envs.scienceworld.heap import DEFAULT_HEAP_MB, HOUSE_MB, heap_for
+
+
+def has_spare_memory() -> bool:
+    """Return whether a fifth of the host's memory is available; True without ``psutil``."""
+    with contextlib.suppress(ImportError):
+        import psutil
+
+        memory = psutil.virtual_memory()
+        return bool(5 * memory.available > memory.total)
+    return True
 
 
 def capacity_kwargs(row: EnvRow, count: int) -> dict[str, Any]:

@@ -34,6 +34,7 @@ from pz_agents.models.throttle import FIRST_LIMIT, MAX_LIMIT, Throttle
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.rollout._cache_budget import CacheBudget
 from pz_agents.rollout.activity import count_episode, count_turn, note_reward
+from pz_agents.rollout.capacity import has_spare_memory
 from pz_agents.rollout.episode import (
     EnvSlot,
     EpisodeSpec,
@@ -194,9 +195,8 @@ class _Rollout:
         self._threads: Interleaver | None = None
         if overlap.in_threads and not self.together:
             self._threads = Interleaver(partial(self._outbox.put, None))
-        self._throttle: Throttle = getattr(overlap.model, "throttle", None) or Throttle(
-            getattr(overlap.model, "concurrent_requests", self.concurrency)
-        )
+        most_asked = getattr(overlap.model, "concurrent_requests", self.concurrency)
+        self._throttle = overlap.throttle or Throttle(most_asked)
         self._waits = WaitWatch() if overlap.gets_hint and not self.together else None
         self._asked: set[LiveEpisode] = set()  # whose turns are in those threads
         self._live: dict[EnvSlot, LiveEpisode] = {}
@@ -264,7 +264,7 @@ class _Rollout:
     def _fill(self) -> bool:
         """Start episodes while there is room; returns whether any is alive."""
         self._cache.update(self._live.values(), self._now())
-        while len(self._live) < self._room and self._cache.has_room(self._live.values()):
+        while self._has_room() and self._cache.has_room(self._live.values()):
             with self._random.paused():
                 spec = next(self.specs, None)
             if spec is None:
@@ -280,6 +280,16 @@ class _Rollout:
             slot.begin(spec.env_id, spec.env_seed, self._options, spec.resume)
         self._budget.allow_more(len(self._live) - self._first_room)
         return bool(self._live)
+
+    def _has_room(self) -> bool:
+        """Return whether another episode may start. Growth also needs memory for its game."""
+        if len(self._live) >= self._room:
+            return False
+        if len(self._live) < self._first_room or self._idle:
+            return True
+        # A game takes its memory only once it has begun.
+        beginning = sum(live.episode is None for live in self._live.values())
+        return beginning < FIRST_LIMIT and has_spare_memory()
 
     def _take_slot(self, env_id: str) -> EnvSlot:
         for number, slot in enumerate(self._idle):
@@ -311,7 +321,7 @@ class _Rollout:
             live for live in waiting if not (live in self._asked or live in self._cache.paused)
         ]
         # Tools and programs do other work between their requests, which the model throttles itself.
-        does_more = hasattr(self._overlap.model, "throttle") and not self._overlap.fits_context
+        does_more = self._overlap.throttle is not None and not self._overlap.fits_context
         if self._threads is None or does_more:
             return ready
         return ready[: max(self._throttle.limit - len(self._asked), 0)]

@@ -45,6 +45,7 @@ class Overlap:
     """How an agent is asked.
 
     model: its language model, or None.
+    throttle: that model's, if it is an API.
     in_threads: each turn is asked alone, in a thread of an ``Interleaver``.
     in_parallel: these threads need not wait for each other, even outside the model.
     adapts: the number of its episodes may follow an adaptive limit of requests.
@@ -53,6 +54,7 @@ class Overlap:
     """
 
     model: Any
+    throttle: Throttle | None
     in_threads: bool
     in_parallel: bool
     adapts: bool
@@ -69,17 +71,19 @@ def find_overlap(agent: Any) -> Overlap:
     is_concurrent = passes_on and allows_concurrent_calls(inner)
     interleaves = passes_on and declares_interleaving(inner)
     policy = find_policy(inner, model) if is_concurrent else model
-    has_server = getattr(policy, "concurrent_requests", 0) > 0
+    has_server = bool(getattr(policy, "concurrent_requests", 0))
     # A model in this process needs whole batches, and is not thread-safe.
     in_parallel = is_concurrent and not is_scheduled and (has_server or policy is None)
     in_threads = in_parallel or (has_server and (interleaves or is_concurrent))
     throttle = getattr(policy, "throttle", None)
+    throttle = throttle if isinstance(throttle, Throttle) else None
     adapts = in_threads and (policy is None or (throttle is not None and throttle.given is None))
     if isinstance(agent, PlaysEpisodes):
         adapts = adapts and declares_interleaving(agent) and not is_scheduled
     may_hint = getattr(inner, "_gets_speed_hint", True) and not allows_concurrent_calls(inner)
     return Overlap(
         model=policy,
+        throttle=throttle,
         in_threads=in_threads,
         in_parallel=in_parallel,
         adapts=adapts and not getattr(inner, "_starts_processes", False),
@@ -98,8 +102,7 @@ def choose_concurrency(agent: Any, default: int = FIRST_LIMIT) -> int | None:
     overlap = find_overlap(agent)
     if overlap.adapts:
         return None
-    throttle = getattr(overlap.model, "throttle", None)
-    return max(default, getattr(throttle, "given", None) or 0)
+    return default if overlap.throttle is None else max(default, overlap.throttle.given or 0)
 
 
 def list_wrapped(agent: Any) -> list[Any]:

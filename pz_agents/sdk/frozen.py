@@ -130,13 +130,16 @@ class FrozenAgent(CallableAgent):
         self.watch: Any = None
         self._restore = partial(learner.restore, state, training=training)
         self._scheduler = learner.batched_model and learner.batched_model.scheduler
-        self._blank = learner.blank
         if self._scheduler is not None:
             self._scheduler.may_start_threads = not declares_interleaving(learner.blank)
         self._copies: dict[str, tuple[Any, contextlib.ExitStack]] = {}
         for name in ("needs_admissible_commands", "reset_options"):
             if hasattr(learner.blank, name):
                 setattr(self, name, getattr(learner.blank, name))
+
+    @property
+    def _blank(self) -> Any:
+        return self.learner.blank
 
     def act(self, turns: Sequence[Turn]) -> list[Any]:
         """Return each turn's action, or its error: the loop must not ask the other copies again."""

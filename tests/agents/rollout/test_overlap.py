@@ -5,15 +5,18 @@ import json
 import sqlite3
 import threading
 import time
+from types import SimpleNamespace
 from urllib.error import HTTPError
 
 import pytest
 
 from pz_agents.algorithms.gigpo import StateRecorder
-from pz_agents.models import load_model
+from pz_agents.errors import FailureBudgetError
+from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.throttle import FIRST_LIMIT
 from pz_agents.prompting import ZeroShot
-from pz_agents.rollout import EpisodeSpec, Limits, overlap, run_episodes
+from pz_agents.rollout import EpisodeSpec, Limits, loop, overlap, run_episodes
 from pz_agents.rollout.overlap import SLOW_AGENT, choose_concurrency, find_overlap
 from pz_agents.sdk import load_agent
 from pz_agents.sdk.changes import describe_change, watch_changes
@@ -162,6 +165,49 @@ def test_function_is_called_again_after_a_rate_limit(monkeypatch):
 
     function.concurrent_calls = True
     assert len(play(wrap_function(function), episodes=1)[0].steps) == 3
+
+
+@pytest.mark.parametrize("has_memory", [True, False])
+def test_more_games_are_opened_only_with_spare_memory(monkeypatch, has_memory):
+    monkeypatch.setattr(loop, "has_spare_memory", lambda: has_memory)
+    model = load_model(NO_SERVER)
+    games = set()
+
+    class Growing:
+        concurrent_calls = True
+
+        def __init__(self):
+            self.model = model
+
+        def act(self, turns):
+            model.throttle._adaptive.value = 64
+            games.add(turns[0].episode.env)
+            return ["wait"]
+
+    play(Growing(), episodes=100, turns=5)
+    assert (len(games) > 2 * FIRST_LIMIT) == has_memory
+
+
+def test_more_episodes_at_once_allow_more_quick_failures():
+    budget = loop.FailureBudget(in_a_row=2)
+    budget.allow_more(1)
+    failed = SimpleNamespace(status="failed", key="0", error="filtered", attempt=0, group_id="")
+    budget.add([failed] * 2)
+    with pytest.raises(FailureBudgetError):
+        budget.add([failed])
+
+
+def make_async(model):
+    async def function(observation, info):
+        request = GenerateRequest(model.render([{"role": "user", "content": observation}]), 8, 0)
+        return (await asyncio.to_thread(model.generate, [request]))[0].text
+
+    return function
+
+
+def test_async_function_can_be_trained():
+    agent = load_trainee(f"{__name__}:make_async", ScriptedModel(["wait"]), {}, {})
+    assert all(step.sample for episode in play(agent, episodes=12) for step in episode.steps)
 
 
 def test_tools_stay_in_the_callers_thread():
