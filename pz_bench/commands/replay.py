@@ -92,6 +92,9 @@ def play(
         seeds=None, overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
         as_run=as_run,
     )  # fmt: skip
+    seed = (read_run_settings(run) or {}).get("seed")
+    if seed and not any(spec.seed for spec in selection.cells):
+        warn([f"The run was trained with seed {seed}. Without --as-run, its replay has seed 0."])
     warn(filter(None, [describe_differences(selection.cells)]))
     stored = read_bill(Path(run)).prices
     priced = {"prices": override_prices(stored, selection.matrix.prices)}
