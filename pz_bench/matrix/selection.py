@@ -39,6 +39,7 @@ from pz_bench.matrix.expansion import _expand, _needed_environments, has_models
 from pz_bench.matrix.labels import Labels
 from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
+from pz_bench.matrix.sparing import is_of_training, spare_unselected
 from pz_bench.matrix.suites import find_suite
 from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
 from pz_bench.protocol.schema import Reference
@@ -215,6 +216,10 @@ def read_options(
             old_file = find_fallback(matrix, changes)
             if old_file:
                 loaded, changes, models = load(old_file)
+        if (agents or envs) and any(map(is_of_training, changes)):
+            others = [text for text in changes if not is_of_training(text)]
+            named = [_spell_as_in(loaded, name) for name in agents]
+            loaded = spare_unselected(loaded, load_matrix(old_file or matrix, others), named, envs)
         loaded = loaded.model_copy(update={"name": suite or loaded.name})
         loaded, built_in = _with_costs(loaded, prices, max_usd), matrix in matrix_names()
         agents = [_spell_as_in(loaded, name) for name in agents]
