@@ -265,7 +265,8 @@ def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> s
         *section, key = problem["loc"]
         if place := new_place(kind, str(key)):
             return f"unknown key `{path}`{place}"
-        is_nested = any(name.rpartition(".")[2] == key for name in _dotted_keys(kind))
+        places = (*_dotted_keys(kind), *kind._keys_in_mappings(values))
+        is_nested = any(place.rpartition(".")[2] == key for place in places)
         if not (section or is_nested) and (reason := kind._explain_foreign_key(str(key), values)):
             return f"unknown key `{path}`: {reason}"
         known = _fields_at(kind, tuple(section))

@@ -193,6 +193,12 @@ class RunSettings(Settings):
         return given
 
     @classmethod
+    def _explain_foreign_key(cls, key: str, values: Mapping[str, Any]) -> str:
+        # Other methods' settings build on this module, so they are loaded by name.
+        explain = load_object("pz_agents.training.configure.ignored:explain_foreign_key")
+        return str(explain(cls, key, values))
+
+    @classmethod
     def _list_whole(cls) -> list[str]:
         """Return the settings that have no settings of their own in them."""
         return [name for name in cls.model_fields if not has_section(cls, name)]

@@ -11,11 +11,11 @@ from pz_agents.training.configure.origins import flatten_settings
 from pz_agents.training.settings import RunSettings, TrainSettings
 
 _INSTEAD = {
-    "datasets": "It needs a game (--env). For a file, take --algorithm grpo or sft",
-    "workers": "It plays `slots` episodes at once, in one process",
-    "reward_function": "It learns from the game's rewards, which a Gymnasium wrapper can change",
-    "group_size": "It plays `episodes_per_step` episodes, in no groups",
-    "groups_per_step": "It plays `episodes_per_step` episodes, in no groups",
+    "datasets": "Give a game with --env, or take --algorithm grpo or sft",
+    "workers": "Set `slots`, the episodes that are played at once",
+    "reward_function": "Change the game's rewards with a Gymnasium wrapper",
+    "group_size": "Set `episodes_per_step`",
+    "groups_per_step": "Set `episodes_per_step`",
     "early_stopping": "Set `stop_early`",
     "episodes_per_step": "Set `groups_per_step` and `group_size`",
     "stop_early": "Set `early_stopping`",
@@ -34,12 +34,12 @@ def explain_foreign_key(kind: type[RunSettings], key: str, values: Mapping[str, 
     if not owners:
         return ""
     method = method_name({"algorithm": kind.own_algorithm or "grpo", **values})
-    if "world_model" in kind.model_fields:
+    if method == "priorzero":
         method += f" with world_model={kind.model_fields['world_model'].default}"
     advice = _INSTEAD.get(key, "")
     if not (advice and set(advice.split("`")[1::2]) <= kind.model_fields.keys()):
         advice = "Leave it out, or change --algorithm"
-    return f"{method} has no such setting. It is one of {', '.join(owners)}. {advice}"
+    return f"{method} has no such setting; it belongs to {', '.join(owners)}. {advice}"
 
 
 def _name_method(trainer: str) -> str:
@@ -54,14 +54,14 @@ def list_ignored(settings: RunSettings) -> Iterator[str]:
     reasons = _find_reasons(values)
     for path, value in flatten_settings(values):
         name, origin = ".".join(path), settings.origin_of(*path)
-        reason = reasons.get(name) or reasons.get(path[0])
+        reason = reasons.get(name)
         is_given = origin.kind == "user" and not origin.is_stored
         if reason and is_given and value != _find_default(settings, path):
             yield f"warning: {method_name(values)} ignores `{name}` {reason}"
 
 
 def _find_reasons(values: Mapping[str, Any]) -> dict[str, str]:
-    """Return the settings and sections that have no effect, with the cause and what works."""
+    """Return the settings that have no effect, with the cause and what works."""
     reasons = {}
     if values.get("return_to_states") is False:
         reasons["replay_keeps_group_size"] = "without `return_to_states`"
@@ -71,11 +71,9 @@ def _find_reasons(values: Mapping[str, Any]) -> dict[str, str]:
         return reasons
     mode, noise = values["root"]["mode"], ("temperature", "root.noise_alpha")
     if mode == "improve":
-        advice = "with root.mode=improve. To explore more, lower `improve.collect_power`"
+        advice = "with root.mode=improve; set `root.temperature` or `improve.collect_power`"
         reasons |= dict.fromkeys((*noise, "root.noise_weight"), advice)
-    else:
-        reasons["improve"] = "without root.mode=improve"
-    if mode != "improve" and values["search"]["rule"] == "gumbel":
+    elif values["search"]["rule"] == "gumbel":
         reasons |= dict.fromkeys(noise, "with search.rule=gumbel, which has its own noise")
     if mode != "adaptive":
         names = ("root.adaptive_base", "root.adaptive_gain")

@@ -13,6 +13,7 @@ from pz_agents.models.bundled_tasks import describe_unfit_model
 from pz_agents.training.configure.auto import describe_choices
 from pz_agents.training.configure.cases import list_games
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
+from pz_agents.training.configure.ignored import list_ignored
 from pz_agents.training.configure.origins import DEFAULT, flatten_settings
 from pz_agents.training.configure.presets import (
     CPU,
@@ -93,6 +94,7 @@ def list_remarks(settings: RunSettings) -> list[str]:
         lines = [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
     lines.append(settings.origin_of("world_model").warning)
     lines += [_describe_long_warm_start(settings), _describe_override(settings)]
+    lines += list_ignored(settings)
     return list(filter(None, [*_list_unfit_models(settings), *lines, describe_toy(settings)]))
 
 

@@ -54,6 +54,35 @@ def test_run_for_another_machine_needs_no_model_here():
         check_start(settings)
 
 
+@pytest.mark.parametrize(
+    ("algorithm", "given", "words"),
+    [
+        ("priorzero", {"workers": 2}, "priorzero .*has no such setting.* grpo .*`slots`"),
+        ("unizero", {"datasets": ["qa.csv"]}, "unizero has no such setting.*--env"),
+        ("grpo", {"stop_early": True}, "grpo has no such setting.* unizero.*`early_stopping`"),
+        ("grpo", {"stop_erly": True}, "Known: "),
+    ],
+)
+def test_setting_of_another_method_is_refused_by_name(algorithm, given, words):
+    with pytest.raises(ConfigError, match=words):
+        build(algorithm, **given)
+
+
+@pytest.mark.parametrize(
+    ("given", "ignored"),
+    [
+        ({"temperature": 2, "root": {"mode": "improve"}}, ["temperature"]),
+        ({"temperature": 2, "search": {"rule": "gumbel"}}, ["temperature"]),
+        ({"root": {"adaptive_gain": 0.1}}, ["root.adaptive_gain"]),
+        ({"temperature": 0.25, "root": {"mode": "improve"}}, []),
+        ({"temperature": 2}, []),
+    ],
+)
+def test_ignored_setting_is_named(given, ignored):
+    lines = [line for line in list_remarks(build("priorzero", **given)) if " ignores " in line]
+    assert [line.split("`")[1] for line in lines] == ignored
+
+
 @pytest.mark.parametrize(("level", "warns"), [("1", False), ("2", True)])
 def test_level_may_be_in_quotes(level, warns):
     settings = build("grpo", env="pz/Math-v0", model="mini-math", env_kwargs={"level": level})
