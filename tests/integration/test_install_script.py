@@ -74,10 +74,11 @@ def test_python_without_pinned_wheels_is_refused(install, tmp_path, program):
 
 
 @pytest.mark.parametrize("file", ["constraints-gpu.txt", "tools/constraints-vllm.txt"])
-def test_gpu_pins_have_the_tests_accelerate(file):
-    """The simulated card must meet the FSDP2 that a real one does: 1.15 rounded the log-probs."""
+@pytest.mark.parametrize("pin", ["accelerate==", "datasets==", "pyarrow=="])
+def test_gpu_pin_is_the_tested_one(file, pin):
+    """No test runs with these files, and other versions of these libraries broke training."""
     ours, theirs = (
-        next(line for line in (ROOT / name).read_text().split() if line.startswith("accelerate=="))
+        next(line for line in (ROOT / name).read_text().split() if line.startswith(pin))
         for name in ("constraints.txt", file)
     )
     assert ours == theirs
