@@ -27,6 +27,7 @@ from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.rollout import evaluate as held_out
 from pz_agents.rollout.evaluate import Result
 from pz_agents.rollout.evaluation import Evaluation
+from pz_agents.rollout.overlap import choose_concurrency
 from pz_agents.training._run_files import read_json
 from pz_agents.training.own_code import find_own_code
 from pz_agents.training.verdict import count_verdict_episodes
@@ -82,7 +83,9 @@ def evaluate(
     concurrency = policy.run.get("slots") or policy.run.get("concurrency") or 16
     if policy.is_method:
         player = load_player(policy, evaluation, slots=concurrency)
-        return held_out.evaluate(player, evaluation, count, concurrency=concurrency)
+        return held_out.evaluate(
+            player, evaluation, count, concurrency=choose_concurrency(player, concurrency)
+        )
     return _evaluate_model(policy, evaluation, count, concurrency)
 
 
@@ -96,7 +99,7 @@ def _evaluate_model(
 
     model = load_model(policy.name)
     agent = load_player(policy, evaluation, model)
-    how: dict[str, Any] = {"concurrency": concurrency}
+    how: dict[str, Any] = {"concurrency": choose_concurrency(agent, concurrency)}
     if evaluation.env == DATA_ENV:
         settings = _read_settings(policy)
         rows = run_mixture(settings, "eval")

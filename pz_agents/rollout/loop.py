@@ -456,7 +456,7 @@ class _Rollout:
         """Ask the agent about one turn, in a thread of the interleaver."""
         try:
             answered = _Answered(slot, _batched(self._act_in_thread, [turn])[0])
-        except (Exception, SystemExit, KeyboardInterrupt) as error:  # the loop's thread raises it
+        except BaseException as error:  # the loop's thread raises it
             answered = _Answered(slot, fatal=error)
         self._outbox.put(answered)
 
