@@ -31,18 +31,22 @@ def spare_unselected(
     originals = plain._drop_included().rows
     if len(originals) != len(matrix.rows):
         return matrix
-    rows = []
+    rows, all_spared = [], set()
     for row, original in zip(matrix.rows, originals, strict=True):
         selected = set()
         if row in played or not environments:
             selected = match_names(algorithms, set(map(complete_name, row.algorithms)))
         others = [name for name in row.algorithms if complete_name(name) not in selected]
         spared = [name for name in others if _is_refused(matrix, row, name)]
+        all_spared.update(spared)
         kept = [name for name in row.algorithms if name not in spared]
         for source, names in ((row, kept), (original, spared)):
             if names:
                 rows.append(source.model_copy(update={"algorithms": tuple(names)}))
-    return matrix.model_copy(update={"rows": tuple(rows)})
+    # An override also reaches the entries of `adjust` that would replace it.
+    entries = zip(matrix.adjust, plain.adjust, strict=True)
+    adjust = tuple(before if now.algorithm in all_spared else now for now, before in entries)
+    return matrix.model_copy(update={"rows": tuple(rows), "adjust": adjust})
 
 
 def _is_refused(matrix: Matrix, row: Row, algorithm: str) -> bool:
