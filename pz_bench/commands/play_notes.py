@@ -57,14 +57,14 @@ def describe_unequal_rows(specs: Sequence[CellSpec]) -> str | None:
     for spec, *_ in _group_seeds(specs):
         values = columns.setdefault((find(spec.env).title, column_key(spec)), {})
         for name, value in _list_play(spec).items():
-            values.setdefault(name, set()).add(json.dumps(value))
-    differences = [
-        f"{name} ({' or '.join(sorted(spelled))}) in {title}"
-        for (title, _), values in columns.items()
-        for name, spelled in values.items()
-        if len(spelled) > 1
-    ]
-    return f"the rows of a column differ in {_join(differences)}" if differences else None
+            values.setdefault(name, set()).add("none" if value is None else json.dumps(value))
+    titles: dict[str, list[str]] = {}
+    for (title, _), values in columns.items():
+        for name, spelled in values.items():
+            if len(spelled) > 1:
+                titles.setdefault(f"{name} ({' or '.join(sorted(spelled))})", []).append(title)
+    differences = [f"{setting} in {_join(names)}" for setting, names in titles.items()]
+    return f"the rows of a column differ: {'; '.join(differences)}" if differences else None
 
 
 def _list_play(spec: CellSpec) -> dict[str, Any]:

@@ -46,6 +46,7 @@ rows:
       <<: &short {preset: recommended, verdict_episodes: 0, eval_episodes: 0}
       steps: 6
       max_new_tokens: 256
+      eval_temperature: 1.0
   # UniZero needs a list of commands, which Countdown and math lack.
   - <<:
       - &priorzero {label: *label, skip_adjust: true, algorithms: [priorzero, random]}
