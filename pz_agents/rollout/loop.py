@@ -194,7 +194,7 @@ class _Rollout:
         self._cache = CacheBudget(None if self.together else overlap.model)
         self._threads: Interleaver | None = None
         if overlap.in_threads and not self.together:
-            self._threads = Interleaver(partial(self._outbox.put, None))
+            self._threads = Interleaver(lambda: self._outbox.put(None))
         most_asked = getattr(overlap.model, "concurrent_requests", self.concurrency)
         self._throttle = overlap.throttle or Throttle(most_asked)
         self._waits = WaitWatch() if overlap.gets_hint and not self.together else None

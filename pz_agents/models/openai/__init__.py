@@ -540,7 +540,7 @@ class OpenAIModel(ChatModel):
         if reason := describe_withheld(choice):
             record.add_reply("filtered", "")
             raise FilteredError(f"{self.name}: {reason}")
-        if reason := choice.get(GIVEN_UP):
+        if reason := choice.get(GIVEN_UP, ""):
             advice = ". Try a lower ?reasoning_effort" if "reasoning" in reason else ""
             raise ModelError(f"{self.name}: the service gave up on a reply (`{reason}`){advice}")
         if refusal := choice["message"].get("refusal"):
