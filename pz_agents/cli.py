@@ -710,6 +710,7 @@ def models(context: typer.Context) -> None:
         "mini-prior": "a prior for priorzero of 1 M parameters that comes with pz-agents",
         "smollm2-prior": "smollm2 with an adapter that makes it such a prior",
         "recipe:NAME": "the model of a recipe of `pz-agents pretrain`, built once and kept",
+        "recipe:fresh": "an untrained small model; RL gives it the words of its game",
         "FILE.gguf": "a model in one file, converted once",
         "ORG/NAME": "a model of the Hugging Face hub, downloaded at first use",
         "PATH": "a folder written by transformers' save_pretrained, or by `pz-agents train`",

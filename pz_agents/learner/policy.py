@@ -45,8 +45,10 @@ from pz_agents.learner.divergence import Divergences
 from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, warn_of_gap
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.memory import advice, longest_row
+from pz_agents.learner.muon import use_muon
 from pz_agents.learner.packing import FIELDS, MARKS, pack_rows, split_array, unpack_rows
 from pz_agents.learner.shared_prefixes import trie_batches, trie_pays, trie_shares, trie_size
+from pz_agents.learner.uniform_kl import UniformDivergences
 from pz_agents.learner.unsampled import (
     MixedTotals,
     complete_rows,
@@ -61,6 +63,7 @@ from pz_agents.models._cpu import MOST_ROUNDED_WEIGHTS, rounding_gap
 from pz_agents.models._cpu.packed import packs
 from pz_agents.models._trie_scores import EXACT, Arithmetic, text_states
 from pz_agents.models.network.architecture import (
+    decoder_layers,
     head_is_plain,
     logits_at,
     split_at_switch,
@@ -534,6 +537,9 @@ class PolicyUpdater(RowUpdater):
         self._networks = [module] if reference is None else [module, reference]
         # Beside so few tokens, AdamW tensor by tensor would be a good part of the update.
         super().__init__(module, settings, shards, fused=self._packs or None)
+        if settings.optimizer == "muon":
+            weights = (weight for layer in decoder_layers(module) for weight in layer.parameters())
+            use_muon(self.optimizer, [weight for weight in weights if weight.ndim == 2])
         self.place_reference(reference)
         integers = settings.precision != "float32" and (self._packs or chooses_whole)
         self._arithmetic = Arithmetic(self.autocast, integers, shards is not None)
@@ -548,6 +554,7 @@ class PolicyUpdater(RowUpdater):
         self.reference: Any = reference
         self.kl_weight = settings.kl_reward
         self.kl_metrics: dict[str, float] = {}
+        self._largest_advantage = 0.0
 
     @contextmanager
     def keep_rounded_weights(self) -> Iterator[None]:
@@ -588,6 +595,9 @@ class PolicyUpdater(RowUpdater):
     def prepare(self, step: StepRows) -> StepRows:
         """Return ``step`` with room for what is worked out in the first pass."""
         shape = (len(step.rows), max((len(row.ids) for row in step.rows), default=0))
+        if self.settings.uniform_kl:
+            advantages = (float(np.abs(row.advantages).max()) for row in step.rows)
+            self._largest_advantage = max([self._largest_advantage, *advantages])
         if self._recomputes_old:
             step.old = torch.zeros(shape, device=self.device)
         if self.reference is not None and not self.settings.kl_reward:
@@ -663,6 +673,9 @@ class PolicyUpdater(RowUpdater):
                 imitated_totals=imitated_totals,
             )
         )
+        if self.settings.uniform_kl and divergences is not None:
+            kl = metrics["uniform_kl"] = aggregate(divergences, mask, "token_mean", totals)
+            loss = loss + self.settings.uniform_kl * self._largest_advantage * kl
         metrics["entropy"] = entropy.detach().sum() / max(sampled_totals.tokens, 1.0)
         return Loss(loss, {**metrics, **stats})
 
@@ -692,12 +705,16 @@ class PolicyUpdater(RowUpdater):
 
     def state(self) -> dict[str, Any]:
         """Return the counters, as plain values."""
-        return {**super().state(), "kl_weight": self.kl_weight}
+        state = {**super().state(), "kl_weight": self.kl_weight}
+        if self.settings.uniform_kl:
+            state["largest_advantage"] = self._largest_advantage
+        return state
 
     def load_counters(self, state: Mapping[str, Any]) -> None:
         """Go on from ``state()`` alone."""
         super().load_counters(state)
         self.kl_weight = state.get("kl_weight", self.settings.kl_reward)
+        self._largest_advantage = state.get("largest_advantage", 0.0)
 
     def divergences(self, rows: Sequence[TrainRow]) -> list[NDArray[np.float32]]:
         """Return log_prob - reference [L] of each row's sampled tokens, 0 elsewhere."""
@@ -775,10 +792,12 @@ class PolicyUpdater(RowUpdater):
     def _log_probs(
         self, batch: MicroBatch, module: Any = None, *, is_trained: bool = False
     ) -> tuple[Tensor, Tensor, Tensor | None]:
-        """Return ``log_probs_of``, and in the pass that ``is_trained`` the KL to a teacher."""
+        """Return ``log_probs_of``, and in the pass that ``is_trained`` the loss's exact KL."""
         network, temperature = module or self.module, self.settings.temperature
         is_taught = is_trained and any(isinstance(row, TaughtRow) for row in batch.rows)
         divergences = Divergences(batch.rows, batch.mask, temperature) if is_taught else None
+        if is_trained and self.settings.uniform_kl:
+            divergences = UniformDivergences(batch.rows, batch.mask, temperature)
 
         def compute() -> tuple[Tensor, Tensor, Tensor | None]:
             log_probs, entropies = log_probs_of(

@@ -134,7 +134,8 @@ class UpdaterState:
         for names in self._packet_names():
             yield "weights", {name: saved["trained"][name] for name in names}
             for kind in KINDS[1:]:
-                yield kind, {name: moments[name][kind] for name in names if name in moments}
+                held = (name for name in names if kind in moments.get(name, ()))
+                yield kind, {name: moments[name][kind] for name in held}
 
     def _packet_names(self) -> list[list[str]]:
         """Return the names of the trained weights, as many together as travel together."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Literal
 
-from pz_agents.algorithms import imitates, load_algorithm
+from pz_agents.algorithms import imitates, learns_from_rewards, load_algorithm
 from pz_agents.data.env import env_row
 from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV
@@ -73,6 +73,7 @@ def check_conflicts(settings: TrainSettings) -> None:
         check_backend(settings)
     env_row(settings.env)
     _check_agent(settings)
+    _check_update(settings)
     check_metric(
         settings.early_stopping,
         evaluates=settings.eval_episodes != 0,
@@ -131,6 +132,25 @@ def describe_cut_rows(settings: TrainSettings, model: str, *, plays: bool = True
 def _list_splits(settings: TrainSettings, plays: bool) -> list[Literal["train", "eval"]]:
     splits: list[Literal["train", "eval"]] = ["train"] if plays else []
     return [*splits, "eval"] if settings.eval_episodes else splits
+
+
+def _check_update(settings: TrainSettings) -> None:
+    """Raise what conflicts with `optimizer` or `uniform_kl`."""
+    if settings.optimizer == "muon" and (settings.learner_ranks != 1 or settings.offload):
+        raise ConfigError(
+            "`optimizer=muon` needs whole matrices, and `learner_ranks` and `offload` shard them; "
+            "leave these out, or set optimizer=adamw"
+        )
+    if settings.uniform_kl and not settings.choose:
+        raise ConfigError(
+            f"`uniform_kl` ({settings.uniform_kl:g}) is over the listed commands; set choose=true, "
+            "or uniform_kl=0"
+        )
+    if settings.uniform_kl and not learns_from_rewards(settings.algorithm):
+        raise ConfigError(
+            f"`uniform_kl` ({settings.uniform_kl:g}) is for RL, and {settings.algorithm} does not "
+            "learn from rewards; set it to 0"
+        )
 
 
 def _check_agent(settings: TrainSettings) -> None:

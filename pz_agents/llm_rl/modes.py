@@ -18,6 +18,7 @@ from typing import Any
 
 from pz_agents.llm_rl.collector import Player, find_first_group
 from pz_agents.llm_rl.default_engine import survive_default_engine
+from pz_agents.llm_rl.fresh_start import resolve_fresh_model
 from pz_agents.llm_rl.publishing import load_published
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
@@ -123,7 +124,7 @@ def explore(
     budget = FailureBudget()
     with (
         ExperienceStore(folder / "experience.db", "explorer") as store,
-        contextlib.closing(Player(settings)) as player,
+        contextlib.closing(Player(resolve_fresh_model(settings, folder))) as player,
     ):
         batch = store.batches
         while goes_on():
@@ -177,7 +178,7 @@ def bench(
         if faults:
             _logger.warning("checkpoint left out: %s", "; ".join(faults))
             continue
-        player = Player(settings, path / "policy" if path else None)
+        player = Player(resolve_fresh_model(settings, folder), path / "policy" if path else None)
         if path:
             player.state.read(path)
         step = checkpoint.step_of(path) if path else 0

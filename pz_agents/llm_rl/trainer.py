@@ -32,6 +32,7 @@ from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, find_first_group
 from pz_agents.llm_rl.environments import evaluation_in
 from pz_agents.llm_rl.episode_metrics import episode_metrics, share_of_identical_groups
+from pz_agents.llm_rl.fresh_start import drop_unused_fresh_model, resolve_fresh_model
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step, needs_wins
 from pz_agents.models import load_model, starting_model
@@ -101,6 +102,8 @@ class LanguageModelTrainer(Trainer):
         fleet: Fleet | None = None,
         loop: EpisodeTrainer | None = None,
     ) -> None:
+        if loop is None:
+            settings = resolve_fresh_model(settings, folder)
         self.settings, self.folder = settings, folder
         self.wait, self.fleet = wait, fleet
         if fleet is not None:
@@ -208,6 +211,9 @@ class LanguageModelTrainer(Trainer):
         plays_ahead: bool,
     ) -> Mapping[str, Any]:
         """Start a fleet if the settings ask for one and the caller gave no other player."""
+        if parts.get("wait") is None and parts.get("loop") is None:
+            drop_unused_fresh_model(folder)
+            settings = resolve_fresh_model(settings, folder)
         is_wanted = settings.has_fleet or (plays_ahead and settings.batches_ahead)
         if not is_wanted or parts.get("fleet") is not None or parts.get("wait") is not None:
             return {}
@@ -340,11 +346,16 @@ class LanguageModelTrainer(Trainer):
         self, episodes: Sequence[Trajectory], context: CreditContext
     ) -> tuple[Sequence[TrainRow], dict[str, float]]:
         """Return token rows with advantages, and their metrics. A critic is also updated here."""
+        from pz_agents.learner.uniform_kl import add_won_groups  # it loads torch
+
         algorithm, options = self.collector.algorithm, self.collector.options
         if self.critic is None:
             episodes = self.learner.with_kl_in_rewards(episodes)
             credit = assign_credit(algorithm, episodes, options, context)
-            return credit.rows, {**credit.stats, **self.learner.kl_metrics}
+            rows = (
+                add_won_groups(credit.rows, episodes) if self.settings.uniform_kl else credit.rows
+            )
+            return rows, {**credit.stats, **self.learner.kl_metrics}
         credit = assign_credit(algorithm, episodes, options, context)
         rows = self.learner.with_kl_in_token_rewards(credit.rows, len(episodes))
         rows, critic_metrics = self.critic.judge(context.step, episodes, rows)

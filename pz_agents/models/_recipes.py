@@ -13,6 +13,9 @@ from pz_envs.catalog import load_object
 
 PREFIX = "recipe:"
 
+FRESH = f"{PREFIX}fresh"
+"""An untrained model, which gets the words of the game that it is trained in."""
+
 
 class RecipeModel(Protocol):
     """A model that is built when it is first needed; see ``pretraining.kept.KeptModel``."""
@@ -38,5 +41,6 @@ def find_recipe_model(spec: str | None) -> RecipeModel | None:
     name = (spec or "").partition("?")[0].removeprefix("supervised:").removeprefix("vllm:")
     if not name.startswith(PREFIX):
         return None
-    model: RecipeModel = load_object("pz_agents.pretraining.kept:KeptModel")(name[len(PREFIX) :])
+    kind = "fresh:FreshModel" if name == FRESH else "kept:KeptModel"
+    model: RecipeModel = load_object(f"pz_agents.pretraining.{kind}")(name[len(PREFIX) :])
     return model

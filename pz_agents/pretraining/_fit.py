@@ -19,6 +19,7 @@ from tokenizers import Tokenizer
 from transformers import AttentionInterface, LlamaConfig, LlamaForCausalLM
 
 from pz_agents.errors import ModelError
+from pz_agents.learner.muon import make_muon
 from pz_agents.models._cpu import compiles, uses_bfloat16
 from pz_agents.models._trie_scores import text_states
 from pz_agents.models.chat.tokenizer import without_progress_bars
@@ -26,7 +27,6 @@ from pz_agents.pretraining._chats import Chat
 from pz_agents.pretraining._induction import add_induction_circuit
 from pz_agents.pretraining._recipe import Recipe
 from pz_agents.pretraining._tokenizer import END, PAD, ROLES, save_tokenizer, train_tokenizer
-from pz_agents.pretraining.muon import make_muon
 from pz_envs.errors import DataError
 from pz_envs.seeding import generator
 
@@ -86,7 +86,7 @@ def fit_model(
     ]
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(recipe.seed)
-        network = LlamaForCausalLM(_config(tokenizer, recipe))
+        network = LlamaForCausalLM(make_config(tokenizer, recipe))
         if recipe.induction:
             add_induction_circuit(network)
     tokens = sum(len(row.ids) for row in rows)
@@ -157,7 +157,8 @@ def _padded_length(row: _Row) -> int:
     return -(-len(row.ids) // step) * step
 
 
-def _config(tokenizer: Tokenizer, recipe: Recipe) -> Any:
+def make_config(tokenizer: Tokenizer, recipe: Recipe) -> Any:
+    """Return the configuration of the recipe's Llama."""
     return LlamaConfig(
         vocab_size=tokenizer.get_vocab_size(),
         hidden_size=recipe.width,

@@ -51,15 +51,20 @@ def train_tokenizer(
         show_progress=False,
     )
     if isinstance(phrases, int):
-        sample = texts[:: len(texts) // _SAMPLED_TEXTS + 1]
-        split = [[word for word, _ in words.pre_tokenize_str(text)] for text in sample]
-        phrases = _fixed_phrases(split)[:phrases]
+        phrases = find_phrases(texts)[:phrases]
     elif phrases:  # a phrase may end in a space, which changes the word after it
         listed = re.compile("|".join(map(re.escape, sorted(phrases, key=len, reverse=True))))
         texts = [part for text in texts for part in listed.split(text)]
     tokenizer.train_from_iterator(texts, trainer)
     tokenizer.add_tokens([AddedToken(phrase, normalized=False) for phrase in phrases])
     return tokenizer
+
+
+def find_phrases(texts: Sequence[str]) -> list[str]:
+    """Return the fixed phrases of ``texts``, those that save most tokens first."""
+    words = pre_tokenizers.Split(Regex(_WORDS), "isolated")
+    sample = texts[:: len(texts) // _SAMPLED_TEXTS + 1]
+    return _fixed_phrases([[word for word, _ in words.pre_tokenize_str(text)] for text in sample])
 
 
 def save_tokenizer(tokenizer: Tokenizer, folder: Path) -> None:

@@ -156,7 +156,8 @@ def reflect_retry(
     if reflector is None:
         reflect = partial(_reflect_briefly, tells_reward=form == "scored") if is_short else _reflect
         reflections = reflect(agent, ended, moments, options, context.seed)
-        if not any(_must_retry(base, moments[base.key], options) for base in ended):
+        needs_none = options.retry_losses and all(base.success for base in ended)
+        if not (needs_none or any(_must_retry(base, moments[base.key], options) for base in ended)):
             _warn_if_unreadable(agent, reflections)
     else:
         reflections = [_ask(reflector, base, moments[base.key]) for base in ended]

@@ -36,6 +36,9 @@ _NAME = re.compile(r"step_(\d{6,})")
 _VERSIONS_OF = ("torch", "transformers", "trl")
 _KEEP_PUBLISHED = 2
 _DIGESTS = ".digests.json"
+FRESH_MODEL = "fresh-model"
+"""The folder in a run of `recipe:fresh` with the model that it began with."""
+
 _RUN_FILES = (
     *("checkpoints", "logs", "policy", "weights", "tensorboard", "wandb", "trackio"),
     *("config.json", "experience.db*", "*.jsonl", "bench.*", "training_metrics*", "ppo_metrics*"),
@@ -43,6 +46,7 @@ _RUN_FILES = (
     "ending.json",
     ".start",
     FINISH,
+    FRESH_MODEL,
 )
 """What a run writes into its folder."""
 

@@ -9,6 +9,8 @@ for a number of values.
 from __future__ import annotations
 
 import math
+import statistics
+from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Literal
 
@@ -152,6 +154,9 @@ class EarlyStopping(Settings):
     min_delta: float = pydantic.Field(default=MIN_RISE, ge=0)
     """A change must be larger than this to count as an improvement."""
 
+    window: int = pydantic.Field(default=1, ge=1)
+    """Compare the mean of the last so many values, for a noisy metric."""
+
 
 def check_metric(
     settings: EarlyStopping | None, *, evaluates: bool = True, own_metrics: bool = False
@@ -201,6 +206,7 @@ class Stopper:
         if settings is None:
             return
         self._plateau = Plateau(settings.min_delta)
+        self._values: deque[float] = deque(maxlen=settings.window)
         for metrics in before:
             if (value := metrics.get(settings.metric)) is not None:
                 self.observe({settings.metric: value})
@@ -220,6 +226,10 @@ class Stopper:
             if evaluated or not settings.metric.startswith("eval_"):
                 raise _unknown(settings.metric, metrics, "This step has")
             return self.stopped
+        if not math.isnan(value):
+            self._values.append(value)
+            is_full = len(self._values) == settings.window
+            value = statistics.fmean(self._values) if is_full else math.nan
         waited = self._plateau.observe(value if settings.mode == "max" else -value)
         self.stopped = waited >= settings.patience
         return self.stopped

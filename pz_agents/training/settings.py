@@ -457,6 +457,10 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """Learning rate after warm-up: `constant`, `linear`, `cosine`, or a number N, which halves it
     after N steps without a higher reward. Linear and cosine end at 0; `plateau` means 20."""
 
+    optimizer: Literal["adamw", "muon"] = "adamw"
+    """`muon` updates the layers' matrices by Muon, and the other weights by AdamW, at one rate. It
+    needs a single learner."""
+
     trained_layers: int = pydantic.Field(default=0, ge=0)
     """Train only so many decoder layers from the top, which saves time and memory; 0: all weights.
     Embeddings and head stay frozen."""
@@ -483,6 +487,11 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """Adapt `kl_reward` to keep the KL per token near this value; None: fixed. With two, e.g.
     `[0.01, 2000]`, the second is the rollouts over which a KL that is far off changes the weight by
     a fifth (10000)."""
+
+    uniform_kl: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
+    """Weight of KL(uniform || policy) over the listed commands, which keeps each of them in play;
+    needs `choose`. Its unit is the run's largest advantage so far. Won groups with equal rewards
+    get it too."""
 
     reward_model: str = ""
     """A model that scores conversations (a sequence classifier with one label); clipped to 10."""

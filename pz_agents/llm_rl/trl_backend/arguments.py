@@ -46,6 +46,8 @@ def _list_problems(settings: TrainSettings) -> Iterator[str]:
         yield f"`algorithm` ({settings.algorithm} has a teacher)"
     if settings.max_staleness:
         yield "`max_staleness` (a rank plays and learns in turn)"
+    if settings.optimizer != "adamw":
+        yield f"`optimizer` ({settings.optimizer}; `trl.optim` names TRL's)"
     if settings.offload:
         yield "`offload` (the weights stay on the GPUs)"
     if settings.engines and not settings.colocate_all:

@@ -170,7 +170,9 @@ def build_settings(
             known = WITHOUT_RECIPE | known
         try:
             _check_model(known, own, kind.own_algorithm)
-            choices, has_rules, has_recipe = recommend(known, kind.own_algorithm, route, record)
+            choices, has_rules, has_recipe = recommend(
+                known, kind.own_algorithm, route, record, stored_model=resumed.get("model", "")
+            )
         except _WRONG_TYPES:
             merge()  # names the setting, if one of the wrong type is the cause
             raise

@@ -11,9 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import base_name, imitates, load_algorithm
+from pz_agents.algorithms import base_name, imitates, learns_from_rewards, load_algorithm
 from pz_agents.errors import ModelError
 from pz_agents.models import check_model
+from pz_agents.models._recipes import FRESH
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.policy_records.runs import read_run_settings
@@ -66,6 +67,15 @@ _SHORT_RUN = 100
 _ROUTE_MODELS = ("", "mini", "mini-prior")
 """The models that the table's `route` is for; the last is taken where none is named."""
 
+_NOT_FRESH = (
+    *("backend", "learner_ranks", "offload", "lora_rank", "trained_layers", "template"),
+    *("correction", "kl_reward", "reward_function", "reward_model"),
+)
+"""A run that changes one of these keeps the bundled model, unless it names the fresh one."""
+
+_FRESH_TURNS, _FEWEST_FRESH_STEPS = 3000, 80
+"""A fresh model's steps, times the turns of the longest random episode; and its fewest steps."""
+
 _TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 
 
@@ -78,7 +88,12 @@ class Recommendation(NamedTuple):
 
 
 def recommend(
-    given: Mapping[str, Any], trainer: str, route: Route, record: PlayRecord | None
+    given: Mapping[str, Any],
+    trainer: str,
+    route: Route,
+    record: PlayRecord | None,
+    *,
+    stored_model: str = "",
 ) -> Recommendation:
     """Choose the settings of a run.
 
@@ -88,6 +103,7 @@ def recommend(
         route: says whether the run has a warm start, and which model follows it.
         record: in a matrix, how the starting model plays; else None. A matrix decides the tasks
             itself, so its games are neither narrowed nor given a recipe's arguments.
+        stored_model: that of the run which is resumed; empty for a new run.
 
     Raises:
         ConfigError: a game does not exist.
@@ -115,6 +131,11 @@ def recommend(
         sources += returning.sources
         if returning.is_on and traits[0].lists_commands and model in _ROUTE_MODELS:
             start = _learn_route(start, model or _ROUTE_MODELS[-1], given)
+    lists_commands = bool(games) and all(game.lists_commands for game in traits)
+    if not trainer and lists_commands:
+        is_open = not (model or start.match or start.learns_route) and stored_model in ("", FRESH)
+        if model == FRESH or (is_open and _suits_fresh_model(given)):
+            start = _start_fresh(given)
     is_warm = route.has_warm_start
     if is_warm:
         model = route.pupil
@@ -130,6 +151,8 @@ def recommend(
     if model == "":
         model = (start.prior if trainer else "") or start.model
         reason = "the bundled model for this game" if start.match else "the general bundled model"
+        if model == FRESH:
+            reason = "no bundled model knows this game"
         values = {"language": {"model": model}} if trainer else {"model": model}
         sources.append(explain(reason, values))
 
@@ -148,12 +171,45 @@ def recommend(
 
 def _learn_route(start: Start, model: str, given: Mapping[str, Any]) -> Start:
     """Return ``start`` with the settings by which a small model learns one game's route."""
-    table, algorithm = read_table()["route"], str(given.get("algorithm", "grpo"))
+    return start._replace(model=model, rl=_read_rl("route", given), learns_route=True)
+
+
+def _suits_fresh_model(given: Mapping[str, Any]) -> bool:
+    """Return whether a run learns the user's games from rewards, as a fresh model can."""
+    if not _has_own_game(given, "") or not _is_plain_rl(given):
+        return False
+    fields = TrainSettings.model_fields
+    is_usual = all(given[name] == fields[name].default for name in given.keys() & _NOT_FRESH)
+    chooses = given.get("choose", True) in (True, "true", "whole")
+    return is_usual and chooses and learns_from_rewards(str(given.get("algorithm", "grpo")))
+
+
+def _start_fresh(given: Mapping[str, Any]) -> Start:
+    """Return the start of a fresh model, with as many steps as its turns allow."""
+    values, probe = _read_rl("fresh", given), probe_environment(*list_games(given, "")[0])
+    limit = int(given.get("max_turns") or choose_turn_limit(probe))
+    turns = min(probe.random_turns or limit, limit)
+    values["steps"] = min(values["steps"], max(_FRESH_TURNS // turns, _FEWEST_FRESH_STEPS))
+    algorithm = str(given.get("algorithm", "grpo"))
+    if getattr(load_algorithm(algorithm).defaults, "scale", None) == "group":
+        # Divided by its group's deviation, a small cost weighs as much as a win.
+        values["options"]["scale"] = "none"
+    if base_name(algorithm) == "r3l":
+        # A fixed advantage for each win has no baseline, so the first lucky command takes over.
+        values["options"]["success_advantage"] = None
+    if "steps" in given:
+        del values["early_stopping"]
+    return Start(FRESH, rl=values, is_new=True)
+
+
+def _read_rl(name: str, given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a table of settings for RL, with those of its options that the algorithm has."""
+    table, algorithm = read_table()[name], str(given.get("algorithm", "grpo"))
     known = type(load_algorithm(algorithm).defaults).model_fields
     options = {name: value for name, value in table["options"].items() if name in known}
     if algorithm != "grpo":  # its relatives differ from it by their scale
         options.pop("scale", None)
-    return start._replace(model=model, rl={**table, "options": options}, learns_route=True)
+    return {**table, "options": options}
 
 
 def _keep_head_inputs(given: Mapping[str, Any], chosen: Mapping[str, Any]) -> Iterator[Source]:
@@ -187,13 +243,17 @@ def _limit_turns(
             yield explain("the usual limit in this game", {"max_turns": turns})
     elif "max_turns" not in given and len(games) == 1 and (turns := find_declared_limit(*games[0])):
         yield explain("the game's own limit", {"max_turns": turns})
-    elif (is_warm or trainer in _MCTS) and not is_fixed and "max_turns" not in given:
+    elif (
+        (is_warm or trainer in _MCTS or model == FRESH)
+        and not is_fixed
+        and "max_turns" not in given
+    ):
         turns = max(
             find_declared_limit(*game) or choose_turn_limit(probe_environment(*game))
             for game in games
         )
         yield explain(REASONS["max_turns"], {"max_turns": turns})
-    elif start.learns_route and "max_turns" not in given:
+    elif (start.learns_route or model == FRESH) and "max_turns" not in given:
         yield explain("the game's own limit", {"max_turns": probe_environment(*games[0]).limit})
 
 
@@ -249,9 +309,7 @@ def _fit_model(
 
 def _list_cases(given: Mapping[str, Any], trainer: str, traits: list[GameTraits]) -> Iterator[str]:
     """Yield the cases of the table that say what a search learns from."""
-    is_own = not all(
-        catalog.find(env).id.startswith("pz/") for env, _ in list_games(given, trainer)
-    )
+    is_own = _has_own_game(given, trainer)
     # Go-Explore tells states apart by their score, so shaping would make each one new.
     if is_own and not any(game.is_fixed and game.is_shaped for game in traits):
         yield "own_rewards"
@@ -260,6 +318,10 @@ def _list_cases(given: Mapping[str, Any], trainer: str, traits: list[GameTraits]
             yield "several_games"
         if given.get("start_from"):
             yield "started_from"
+
+
+def _has_own_game(given: Mapping[str, Any], trainer: str) -> bool:
+    return not all(catalog.find(env).id.startswith("pz/") for env, _ in list_games(given, trainer))
 
 
 def _suits_recipe(model: str, given: Mapping[str, Any], presets: set[str]) -> bool:

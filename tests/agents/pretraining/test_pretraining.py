@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from transformers import LlamaForCausalLM
 
 from pz_agents.data import QUESTIONS_ENV, Questions
+from pz_agents.learner.muon import Float32Muon
 from pz_agents.models import GenerateRequest, load_model, model_folder
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.trained_tasks import read_trained, task_key
@@ -21,7 +22,6 @@ from pz_agents.pretraining._induction import add_induction_circuit
 from pz_agents.pretraining._make import make_model
 from pz_agents.pretraining._recipe import Demonstrations, Recipe
 from pz_agents.pretraining._tokenizer import train_tokenizer
-from pz_agents.pretraining.muon import Float32Muon
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_envs import ConfigError, DataError, make_env
@@ -106,7 +106,7 @@ def test_a_recipe_that_cannot_work_is_refused(values, words):
 
 def test_an_induction_circuit_predicts_repeated_tokens_before_any_training():
     torch.manual_seed(0)
-    network = LlamaForCausalLM(_fit._config(TOKENIZER, Recipe(layers=2, induction=True)))
+    network = LlamaForCausalLM(_fit.make_config(TOKENIZER, Recipe(layers=2, induction=True)))
     ids = torch.stack([torch.randperm(250)[:20] for _ in range(8)]).repeat(1, 2)
 
     def mean_rank():

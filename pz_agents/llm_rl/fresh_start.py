@@ -1,0 +1,35 @@
+"""Gives a run of ``recipe:fresh`` the model for its games.
+
+The model is built once, in the run's folder. So workers, an explorer and a resumed run all have the
+same tokenizer, even after the game's texts were edited.
+"""
+
+from __future__ import annotations
+
+import shutil
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from pz_agents.llm_rl.environments import list_environments
+from pz_agents.models._recipes import FRESH, find_recipe_model
+from pz_agents.training import checkpoint
+from pz_agents.training.settings import TrainSettings
+from pz_envs._caching import build_once
+
+
+def resolve_fresh_model(settings: TrainSettings, run: Path) -> TrainSettings:
+    """Return ``settings`` with the folder of the run's fresh model as `model`, if it has one."""
+    if settings.model != FRESH or settings.datasets:
+        return settings
+    folder = run.resolve() / checkpoint.FRESH_MODEL
+    model: Any = find_recipe_model(FRESH)
+    games = list_environments(settings)
+    build_once(folder, Path.is_dir, partial(model.make_for, games=games, seed=settings.seed))
+    return settings.model_copy(update={"model": str(folder)})
+
+
+def drop_unused_fresh_model(run: Path) -> None:
+    """Delete the fresh model of a run without a checkpoint: it may be of another game or seed."""
+    if not checkpoint.steps_in(run / "checkpoints"):
+        shutil.rmtree(run / checkpoint.FRESH_MODEL, ignore_errors=True)

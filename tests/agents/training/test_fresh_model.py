@@ -1,0 +1,142 @@
+"""RL from a fresh model in a user's game: what `recommended` chooses, and the runs."""
+
+import math
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+
+from pz_agents.learner.uniform_kl import kl_from_uniform
+from pz_agents.llm_rl.checks import check_conflicts
+from pz_agents.llm_rl.modes import train_both
+from pz_agents.models import load_model
+from pz_agents.training.configure.loading import build_settings
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.schedules import EarlyStopping, Stopper
+from pz_envs.errors import ConfigError
+
+GAME = Path(__file__).parents[3] / "benchmarks" / "games" / "boxes.py"
+FRESH = "recipe:fresh"
+SHORT = {"steps": 6, "save_every": 2, "groups_per_step": 4, "verdict_episodes": 0}
+
+KILLED = """
+import os, signal, sys
+from pz_agents.training.run import settings_of, train
+
+def kill(step, steps, metrics):
+    if step == 3:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+train(settings_of({values!r}), sys.argv[1], on_progress=kill)
+"""
+
+
+def build(folder=None, **given):
+    values = {"env": f"{GAME}:Boxes", "preset": "recommended", **given}
+    return build_settings(values, "test", folder=folder)
+
+
+def read_weights(policy):
+    return (policy / "model.safetensors").read_bytes()
+
+
+@pytest.mark.parametrize("algorithm", ["grpo", "opmd", "raft", "r3l"])
+def test_recommended_starts_a_fresh_model(algorithm):
+    settings = build(algorithm=algorithm)
+    assert (settings.model, settings.optimizer, settings.choose) == (FRESH, "muon", True)
+    assert settings.uniform_kl > 0
+    assert settings.early_stopping is not None
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"model": "mini"},
+        {"env": "pz/NumberLine-v0"},
+        {"algorithm": "sft"},
+        {"backend": "trl"},
+        {"learner_ranks": 2},
+        {"lora_rank": 4},
+        {"choose": False},
+    ],
+    ids=str,
+)
+def test_other_runs_keep_the_bundled_model(given):
+    settings = build(**given)
+    assert (settings.model, settings.optimizer, settings.uniform_kl) == ("mini", "adamw", 0)
+
+
+def test_named_fresh_model_gets_its_settings_in_any_game():
+    assert build(env="pz/Sokoban-v0", model=FRESH).optimizer == "muon"
+
+
+def test_given_steps_are_all_taken():
+    assert build(steps=500).early_stopping is None
+
+
+def test_stopper_compares_means_of_a_window():
+    stopper = Stopper(EarlyStopping(window=2, patience=2))
+    stops = [stopper.observe({"reward": reward}) for reward in (9, -9, 5, 6, 7, 0, 0)]
+    assert stops == [False] * 6 + [True]
+
+
+@pytest.mark.parametrize(
+    ("given", "name"),
+    [
+        ({"model": FRESH, "offload": True}, "`optimizer=muon`"),
+        ({"model": FRESH, "choose": False}, "`uniform_kl`"),
+        ({"model": FRESH, "backend": "trl"}, "cannot follow `optimizer`"),
+    ],
+    ids=str,
+)
+def test_conflict_is_named(given, name):
+    with pytest.raises(ConfigError, match=name):
+        check_conflicts(build(**given))
+
+
+def test_uniform_kl_lifts_a_dead_command():
+    logits = torch.tensor([[0.0, -40.0, 7.0], [3.0, 3.0, 3.0]], requires_grad=True)
+    kl = kl_from_uniform(logits, torch.tensor([[True, True, False], [True, True, True]]))
+    kl.sum().backward()
+    assert kl.tolist() == pytest.approx([20 - math.log(2), 0], abs=1e-5)
+    assert logits.grad[0].tolist() == pytest.approx([0.5, -0.5, 0])
+
+
+def test_killed_run_resumes_to_the_same_bytes(tmp_path):
+    values = {"env": f"{GAME}:Boxes", "preset": "recommended", **SHORT}
+    whole = train_both(build(**values), tmp_path / "whole")
+    command = [sys.executable, "-c", KILLED.format(values=values), tmp_path / "killed"]
+    assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
+    resumed = train_both(build(tmp_path / "killed", **values), tmp_path / "killed")
+    assert read_weights(resumed) == read_weights(whole)
+    assert read_weights(whole) != read_weights(tmp_path / "whole" / "fresh-model")
+    assert len(load_model(str(resumed)).chat.encode("open right")) == 2
+
+
+def test_two_workers_sample_from_the_learners_model(tmp_path):
+    train_both(build(**SHORT, workers=2), tmp_path)
+    lines = read_metrics(tmp_path / "metrics.jsonl")
+    assert lines[-1]["version"] == 5
+    assert max(line["engine_gap"] for line in lines) < 0.01
+
+
+def test_uniform_kl_covers_whole_commands(tmp_path):
+    train_both(build(**SHORT, choose="whole"), tmp_path)
+    assert read_metrics(tmp_path / "metrics.jsonl")[-1]["uniform_kl"] > 0
+
+
+def test_stored_run_of_mini_keeps_its_settings(tmp_path):
+    small = {"steps": 1, "groups_per_step": 2, "verdict_episodes": 0}
+    stored = build(**small, model="mini")
+    chosen = stored.origin_of("temperature")
+    train_both(stored.model_copy(update={"model": "mini"}, origin=chosen), tmp_path)
+    assert build(tmp_path, **small).resolved() == stored.resolved()
+
+
+@pytest.mark.learning
+def test_grpo_learns_to_shake_the_boxes(tmp_path, seed, expect):
+    verdict = train_both(build(seed=seed, steps=40), tmp_path).verdict
+    expect(verdict.comparisons[0].shares["after_success"], ">=", 0.9)
