@@ -7,11 +7,12 @@ import shlex
 from pathlib import Path
 from typing import Any
 
-from pz_agents.algorithms import ALGORITHMS, imitates
+from pz_agents.algorithms import ALGORITHMS, imitates, learns_from_rewards
 from pz_agents.methods import LEARN
 from pz_agents.training._run_files import read_json
 from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_agents.training.inputs import list_models
+from pz_agents.training.settings import algorithm_options
 from pz_agents.training.spending import read_bill
 from pz_agents.training.verdict.start import SMALL_BUNDLED
 from pz_envs.catalog import find, find_family
@@ -19,6 +20,8 @@ from pz_envs.errors import PzError
 
 _TASK_SETTINGS = ("datasets", "envs", "reward_function", "reward_model")
 _PRETRAINED_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+_UNIFORM_KL = 0.1
+"""Against a collapse. With unscaled advantages, it took `mini` in Boxes from 69 to 100 %."""
 
 
 class Advice:
@@ -81,12 +84,21 @@ class Advice:
         settings, folder = self._settings, self._folder
         if settings is None or folder is None:
             return "Train again with a higher `temperature` and a lower `learning_rate`"
-        words = ["pz-agents", "train", "--config", str(folder / "config.json")]
-        words += ["--set", f"learning_rate={settings.learning_rate / 3:.2g}"]
-        if settings.choose in (True, "whole"):  # a free reply would become noise
-            words += ["--set", f"temperature={2 * settings.temperature:g}"]
-        words += ["--out", f"{folder}-exploring", *self.limit_flags]
-        return f"To keep it exploring, try: {shlex.join(words)}"
+        words = self.collapse_command(str(folder), f"{folder}-exploring")
+        return f"To keep it exploring, try: {shlex.join(words + self.limit_flags)}"
+
+    def collapse_command(self, run: str, out: str) -> list[str]:
+        """Return the command that repeats the folder ``run`` in ``out``, with more exploration."""
+        settings = self._settings
+        words = ["pz-agents", "train", "--config", f"{run}/config.json"]
+        if settings.choose in (True, "whole") and learns_from_rewards(settings.algorithm):
+            words += ["--set", f"uniform_kl={max(_UNIFORM_KL, 2 * settings.uniform_kl):g}"]
+            # Divided by its group's deviation, a small cost weighs as much as a win.
+            if getattr(algorithm_options(settings), "scale", None) == "group":
+                words += ["--set", "options.scale=none"]
+        else:
+            words += ["--set", f"learning_rate={settings.learning_rate / 3:.2g}"]
+        return [*words, "--out", out]
 
     def next_run(self) -> str:
         """Return ``next_command`` as a sentence; empty if there is none."""

@@ -17,6 +17,7 @@ from pz_agents.training.verdict import RUN, Comparison, Verdict, solves
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.samples import FEWEST_SAMPLES
 from pz_agents.training.verdict.trend import Rewards, pool_thirds
+from pz_agents.training.verdict.warning_signs import Warnings
 from pz_agents.types import Trajectory
 
 _MOST = 0.5
@@ -63,6 +64,12 @@ def find_cause(
     failed = [c for c in verdict.comparisons if c.before and not (c.learned or c.was_solved)]
     if not failed and all(solves(c.after) for c in verdict.comparisons):
         return None
+    signs = Warnings(imitates=imitates(settings.algorithm))
+    signs.recall(lines)
+    if collapse := signs.describe_collapse():
+        return Cause(
+            f"The policy has collapsed: {collapse}.", advice.collapse_command(RUN, f"{RUN}-2")
+        )
     ending = ending or Ending(verdict.step)
     more = _train_longer(settings, ending)
     thirds = [] if imitates(settings.algorithm) else pool_thirds(lines, settings)

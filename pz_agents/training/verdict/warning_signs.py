@@ -102,13 +102,17 @@ class Warnings:
         if cut / _LOOK_BACK >= _MANY_CUT:
             self._warn_of_cuts(f"{cut / len(self._last):.0%} of the replies of the last steps")
         self._check_groups(metrics)
-        self._check_collapse(metrics)
+        if signs := self.describe_collapse():
+            text = f"the policy has collapsed: {signs}"
+            self._warn("has collapsed", text, self._advice.for_collapse())
         self._check_rewards(metrics)
 
     def _note(self, metrics: Mapping[str, float]) -> None:
         self._last.append(metrics)
         # RAFT and R3L also use groups whose attempts are all the same.
-        is_idle = metrics.get("usable_groups") == 0 or metrics.get("identical_groups") == 1
+        is_idle = (
+            metrics.get("usable_groups") == 0 or metrics.get("identical_groups", 0.0) >= _NEARLY_ALL
+        )
         self._idle.append(is_idle)
         self._busy_steps += not is_idle
         self._has_retried |= bool(metrics.get("retries"))
@@ -141,23 +145,26 @@ class Warnings:
             hint,
         )
 
-    def _check_collapse(self, metrics: Mapping[str, float]) -> None:
-        """Warn if a policy that once explored now repeats itself, and has not solved its tasks."""
+    def describe_collapse(self) -> str:
+        """Return what shows that a policy which once explored now repeats itself; else nothing.
+
+        A policy that has solved its tasks may do so.
+        """
         idle = sum(self._idle)
         if len(self._idle) < _COLLAPSE_STEPS or idle <= _MOST * _COLLAPSE_STEPS:
-            return
+            return ""
+        metrics = self._last[-1]
         is_unsolved = "success" in metrics and self._mean("success") < _SOLVED
         # A run with an archive is meant to settle on its best route.
         has_other_aim = self._imitates or "env_reward" in metrics or "archive/cells" in metrics
         has_explored = self._busy_steps >= _FEWEST_BUSY_STEPS
         cause = self._explain_equal_attempts()
-        if cause and has_explored and is_unsolved and not has_other_aim:
-            self._warn(
-                "has collapsed",
-                f"the policy has collapsed: {idle} of the last {_COLLAPSE_STEPS} steps had no "
-                f"usable group, at a success of {self._mean('success'):.0%}. {cause}",
-                self._advice.for_collapse(),
-            )
+        if has_other_aim or not (cause and has_explored and is_unsolved):
+            return ""
+        return (
+            f"{idle} of the last {_COLLAPSE_STEPS} steps had hardly a usable group, at a success "
+            f"of {self._mean('success'):.0%}. {cause}"
+        )
 
     def _explain_equal_rewards(self, success: float) -> tuple[str, str]:
         """Return the measured cause of equal rewards within groups, and a hint."""
