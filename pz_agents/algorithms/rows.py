@@ -169,6 +169,15 @@ def rows_of(
     return rows
 
 
+def note_stale(row: TrainRow, version: int) -> TrainRow:
+    """Return ``row`` with ``stale`` set where other weights than those of ``version`` sampled."""
+    if row.versions.shape != row.mask.shape:  # a row that a credit rule has built by itself
+        return row
+    sampled = row.mask if row.quoted is None else row.mask & ~row.quoted
+    stale = sampled & (row.versions >= 0) & (row.versions != version)
+    return replace(row, stale=stale) if stale.any() else row
+
+
 def shared_turns(first: Trajectory, second: Trajectory) -> int:
     """Return how many turns two episodes begin with that are the same, token for token."""
     count = 0

@@ -58,14 +58,6 @@ def mark_unsampled(row: TrainRow) -> NDArray[np.bool_]:
     return mark_imitated(row) if row.quoted is None else mark_imitated(row) | row.quoted
 
 
-def note_stale(row: TrainRow, version: int) -> TrainRow:
-    """Return ``row`` with ``stale`` set where other weights than those of ``version`` sampled."""
-    if row.versions.shape != row.mask.shape:  # a row that a credit rule has built by itself
-        return row
-    stale = row.mask & ~mark_unsampled(row) & (row.versions >= 0) & (row.versions != version)
-    return replace(row, stale=stale) if stale.any() else row
-
-
 def mark_stale(row: TrainRow) -> NDArray[np.bool_]:
     """Return [L] True on a row's stale tokens."""
     return np.zeros_like(row.mask) if row.stale is None else row.stale

@@ -21,13 +21,13 @@ from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.algorithms import imitates, learns_from_rewards
 from pz_agents.algorithms.context import CreditContext, assign_credit
 from pz_agents.algorithms.penalty_probe import ignores_penalty
+from pz_agents.algorithms.rows import note_stale
 from pz_agents.cluster.fleet import Fleet, capacity
 from pz_agents.cluster.node_needs import check_nodes
 from pz_agents.cluster.placement import reserve_resources
 from pz_agents.data.mixture import ORDERED, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.learner.memory import advice, shortened_context
-from pz_agents.learner.unsampled import note_stale
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, find_first_group
 from pz_agents.llm_rl.environments import evaluation_in
