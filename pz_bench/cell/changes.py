@@ -543,6 +543,13 @@ CHANGES = (
            "the route of `return_to_states` could end at the score's peak, before the win",
            stored=lambda cell: _trained_with(cell, "return_to_states")
            and not cell.spec.env.startswith("pz/")),
+    Change("stale-replacements", "0.12.0", MARK,
+           "DAPO with `max_staleness` dropped most of the groups that replaced useless ones",
+           stored=lambda cell: cell.spec.algorithm == "dapo"
+           and bool(cell.identity.get("spec", {}).get("train", {}).get("max_staleness"))),
+    Change("early-stop-best", "0.12.0", MARK,
+           "the step of an early stop was not evaluated, so it could not be the best checkpoint",
+           stored=lambda cell: cell.spec.best and bool(cell.spec.train.get("early_stopping"))),
     Change("stated-answers", "0.12.0", MARK,
            "an answer before a remark, in several boxes, or with a suffix could be misgraded",
            stored=_may_have_misread_answers),
