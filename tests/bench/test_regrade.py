@@ -72,23 +72,12 @@ def test_regrade_refuses_a_changed_file(folder, tmp_path):
     assert read_wins(folder) == {"Puzzle cut?", "Puzzle plain?"}
 
 
-def test_regrade_skips_packed_and_long_cells(tmp_path, capsys):
+@pytest.mark.slow
+def test_regrade_skips_packed_and_long_cells(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     runs, other, archive = (str(tmp_path / name) for name in ("runs", "other", "a.tar.xz"))
-    main(
-        [
-            "run",
-            "-a",
-            "expert",
-            "-e",
-            "pz/Math-v0,pz/Sokoban-v0",
-            "-n",
-            "2",
-            "--seeds",
-            "0",
-            "--runs",
-            runs,
-        ]
-    )
+    games = ["-e", "pz/Math-v0,pz/Sokoban-v0", "-n", "2", "--seeds", "0"]
+    main(["run", "-a", "expert", *games, "--runs", runs])
     main(["pack", archive, "--transcripts", "0", "--runs", runs])
     main(["merge", archive, "--runs", other])
     capsys.readouterr()
