@@ -105,6 +105,7 @@ def test_uniform_kl_lifts_a_dead_command():
     assert logits.grad[0].tolist() == pytest.approx([0.5, -0.5, 0])
 
 
+@pytest.mark.slow
 def test_killed_run_resumes_to_the_same_bytes(tmp_path):
     values = {"env": f"{GAME}:Boxes", "preset": "recommended", **SHORT}
     whole = train_both(build(**values), tmp_path / "whole")
@@ -116,6 +117,7 @@ def test_killed_run_resumes_to_the_same_bytes(tmp_path):
     assert len(load_model(str(resumed)).chat.encode("open right")) == 2
 
 
+@pytest.mark.slow
 def test_two_workers_sample_from_the_learners_model(tmp_path):
     train_both(build(**SHORT, workers=2), tmp_path)
     lines = read_metrics(tmp_path / "metrics.jsonl")
@@ -123,11 +125,13 @@ def test_two_workers_sample_from_the_learners_model(tmp_path):
     assert max(line["engine_gap"] for line in lines) < 0.01
 
 
+@pytest.mark.slow
 def test_uniform_kl_covers_whole_commands(tmp_path):
     train_both(build(**SHORT, choose="whole"), tmp_path)
     assert read_metrics(tmp_path / "metrics.jsonl")[-1]["uniform_kl"] > 0
 
 
+@pytest.mark.slow
 def test_stored_run_of_mini_keeps_its_settings(tmp_path):
     small = {"steps": 1, "groups_per_step": 2, "verdict_episodes": 0}
     stored = build(**small, model="mini")
@@ -137,6 +141,7 @@ def test_stored_run_of_mini_keeps_its_settings(tmp_path):
 
 
 @pytest.mark.learning
+@pytest.mark.slow
 def test_grpo_learns_to_shake_the_boxes(tmp_path, seed, expect):
     verdict = train_both(build(seed=seed, steps=40), tmp_path).verdict
     expect(verdict.comparisons[0].shares["after_success"], ">=", 0.9)
