@@ -112,7 +112,7 @@ class Tasks(Settings):
         return {key: value for key, value in dump(self).items() if value is not None}
 
 
-@added_from("agent_kwargs", "has_default_seed")
+@added_from("agent_kwargs")
 @dataclass(frozen=True, slots=True)
 class Filled:
     """The values in a cell that pz has filled in, and the user did not write.
@@ -126,6 +126,7 @@ class Filled:
         built_in: the built-in matrix and the number of its row, if all of `train` is that row's.
         agent_kwargs: the decoding that `as_run` has taken from a run.
         has_default_seed: the matrix names no seeds.
+        replaced: the values that the cell had before a run beside it asked for `as_run`.
     """
 
     limits: Mapping[str, Any] = field(default_factory=dict, compare=False)
@@ -134,6 +135,7 @@ class Filled:
     built_in: str = field(default="", compare=False)
     agent_kwargs: Mapping[str, Any] = field(default_factory=dict, compare=False)
     has_default_seed: bool = field(default=False, compare=False)
+    replaced: Mapping[str, Any] = field(default_factory=dict, compare=False)
 
 
 class Spec(CellSettings):

@@ -121,5 +121,8 @@ def _take_limits(spec: CellSpec, run: _Run) -> CellSpec:
             tasks["env_kwargs"] = {**run.evaluation.env_kwargs, **spec.env_kwargs}
             if "episodes" in filled.limits and not spec.tasks:
                 tasks["episodes"] = count_verdict_episodes(run.policy.name) or spec.episodes
+    if "as_run" in values and not filled.replaced:
+        before = {name: getattr(spec, name) for name in (*values, "agent_kwargs", "trained_on")}
+        filled = replace(filled, replaced=before)
     spec = located(spec.model_copy(update=values | tasks))
     return spec._with_filled(replace(filled, limits={**filled.limits, **values}))

@@ -143,21 +143,14 @@ class Lookup:
             return None
         inputs = list_inputs(spec, parts)
         given, written = list_given(spec, parts), write_out(spec, parts)
+        unfollowed = write_out(spec.model_copy(update=spec._filled.replaced), parts)
 
         def fits(cell: store.CellResult) -> bool:
             if _has_settings(cell, parts):
                 return True
-            # Within one release, only the user changes a built-in matrix.
-            is_edited = "built_in" in given and cell.release == VERSION
-            # The turn limit that a user's game sets is no default of pz.
-            has_other_limit = cell.spec.max_turns != spec.max_turns
-            is_as_run = bool(spec.as_run or cell.spec.as_run)
-            is_edited |= has_other_limit and not (spec.env.startswith("pz/") or is_as_run)
-            # A row follows the run beside it, unless that would cost a training or a bill.
-            is_free = not (spec.is_trained or api_models(spec))
-            is_edited |= is_as_run and is_free and cell.release == VERSION
-            is_given = is_equivalent(cell.given, given) and not is_edited
-            is_same = is_given or is_equivalent(write_out(cell.spec, cell.identity), written)
+            stored = write_out(cell.spec, cell.identity)
+            is_given = is_equivalent(cell.given, given) or is_equivalent(stored, unfollowed)
+            is_same = is_equivalent(stored, written) or (is_given and not _is_edited(cell, spec))
             is_same &= cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)
             return is_same and not self._lacks_correction(cell, parts)
 
@@ -200,6 +193,19 @@ class Lookup:
             return True
         has_episode = any(episode.status != "failed" for episode in store.read_episodes(folder))
         return has_episode or checkpoint.last_step(folder / store.TRAIN) > 0
+
+
+def _is_edited(cell: store.CellResult, spec: CellSpec) -> bool:
+    """Return whether a cell differs from ``spec`` by the user's doing, though neither gives it."""
+    is_this_release = cell.release == VERSION
+    if spec._filled.built_in and is_this_release:  # then only the user changes a built-in matrix
+        return True
+    if spec.as_run:
+        # A row follows the run beside it, unless that would cost a training or a bill.
+        return is_this_release and not (spec.is_trained or api_models(spec))
+    # The turn limit that a user's game sets is no default of pz.
+    has_other_limit = not spec.env.startswith("pz/") and cell.spec.max_turns != spec.max_turns
+    return bool(cell.spec.as_run) or has_other_limit
 
 
 def _place(spec: CellSpec, inputs: Mapping[str, Any]) -> str:

@@ -11,6 +11,7 @@ import pz_bench
 from pz_agents import cli
 from pz_agents.rollout.evaluation import NO_LIMIT
 from pz_bench import runner, store
+from pz_bench.cell import identity
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cli import main
 from pz_bench.commands import notes
@@ -168,3 +169,22 @@ def test_old_test_column_is_marked(make_cell):
     for given, is_marked in (({}, True), ({"max_turns": 10}, False)):
         changes = list_changes(replace(cell, release="0.11.0", given=given), Effect.MARK)
         assert ("test-turns" in [change.name for change in changes]) == is_marked
+
+
+@pytest.mark.parametrize("given", [None, {"seed": 0}])
+def test_cell_of_an_earlier_release_is_kept(given):
+    """Its `given` is another where it came from a matrix that includes this one."""
+    runs = Path("runs")
+    for spec in cells(["grpo", "zeroshot"], as_run=False):
+        folder = store.create_cell(runs, spec, identity(spec))
+        cell = replace(store.finish_cell(folder, "done"), release="0.11.0")
+        store.write_cell(folder, cell if given is None else replace(cell, given=given))
+    for job in runner.plan(runs, cells(["grpo", "zeroshot"])):
+        assert (job.state, "as_run" in job.other_defaults) == ("done", True)
+
+
+def test_refusal_finds_no_cell_that_was_played_as_run():
+    [spec] = cells(["grpo"])
+    store.finish_cell(store.create_cell(Path("runs"), spec, identity(spec)), "done")
+    [job] = runner.plan(Path("runs"), cells(["grpo"], as_run=False))
+    assert job.state == "owed"
