@@ -59,7 +59,8 @@ def turn_scores(trajectories: Sequence[Trajectory]) -> Floats:
     """
     lengths = [len(item.steps) for item in trajectories]
     penalties = [penalty_of(step) for item in trajectories for step in item.steps]
-    return np.repeat(rewards_of(trajectories), lengths) - np.array(penalties)
+    scores: Floats = np.repeat(rewards_of(trajectories), lengths) - np.array(penalties)
+    return scores
 
 
 def turn_returns(trajectories: Sequence[Trajectory], gamma: float) -> Floats:
@@ -72,7 +73,9 @@ def turn_returns(trajectories: Sequence[Trajectory], gamma: float) -> Floats:
     rewards = [step.reward if item.status == "ok" else np.nan for item, step in turns]
     # With values of 0 and lambda 1, generalised advantages are discounted returns.
     returns, _ = gae(rewards, np.zeros(len(turns)), lengths, gamma=gamma, lam=1.0)
-    return returns - np.array([penalty_of(step) for _, step in turns])
+    penalties = [penalty_of(step) for _, step in turns]
+    returns -= np.array(penalties)
+    return returns
 
 
 def turn_advantages(trajectories: Sequence[Trajectory], scale: Scale = "group") -> Advantages:

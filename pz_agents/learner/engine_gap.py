@@ -14,6 +14,9 @@ ENGINE_GAP = {None: 1e-3, torch.bfloat16: 1.0}
 """Log-probs of a sampler with the learner's weights should agree to this, in nats. Rounding to
 bfloat16 alone parts those of smollm2 by up to 0.5."""
 
+ROUNDING_KL = 0.01
+"""Nats a token, on average, that an engine's rounding to 16 bits explains; about 0.001 is usual."""
+
 MOST_MISMATCH_KL = 1.0
 """Nats a token. Beyond it an engine samples from another model; rounding gives about 0.001."""
 
@@ -37,6 +40,16 @@ def check_engines(settings: TrainSettings, mismatch_kl: float, is_first: bool) -
             "skipped some weights, or lost them in its sleep; see the run's logs/engine-0.log. "
             "Set `colocate_all=false`, or `engines=0`"
         )
+
+
+def is_engine_rounding(
+    settings: TrainSettings, mismatch_kl: float, autocast: torch.dtype | None
+) -> bool:
+    """Return whether 16-bit engines agree with the learner on average.
+
+    Single tokens are then still far apart in healthy runs.
+    """
+    return settings.engines > 0 and autocast is not None and mismatch_kl < ROUNDING_KL
 
 
 def warn_of_gap(settings: TrainSettings, gap: float, autocast: torch.dtype | None) -> None:

@@ -42,7 +42,7 @@ from pz_agents.algorithms.targets import TaughtRow
 from pz_agents.learner.batching import Indices, Step
 from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.divergence import Divergences
-from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, warn_of_gap
+from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, is_engine_rounding, warn_of_gap
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.memory import advice, longest_row
 from pz_agents.learner.muon import use_muon
@@ -698,6 +698,7 @@ class PolicyUpdater(RowUpdater):
         if self._is_sampled:
             check_engines(self.settings, first["mismatch_kl"], self.updates <= len(updates))
         expected = self._warned_of_gap or self.settings.correction != "none"
+        expected |= is_engine_rounding(self.settings, first["mismatch_kl"], self.autocast)
         if gap > ENGINE_GAP[self.autocast] and not expected and gap > rounding_gap(self.module):
             self._warned_of_gap = True
             warn_of_gap(self.settings, gap, self.autocast)

@@ -63,6 +63,8 @@ class Advice:
         """Return how a model gets to write valid actions."""
         if getattr(self._settings, "own_algorithm", "") == LEARN:
             return "Compare the agent's replies in rollouts.jsonl with what the environment expects"
+        if getattr(self._settings, "malformed_penalty", 0.0):
+            return "The run penalises malformed replies: see whether `well_formed` rises"
         if self.lists_commands is not False and not getattr(self._settings, "choose", False):
             where = "" if self.lists_commands else " where commands are listed"
             preset = "" if self._is_recommended else ", or take `--preset recommended`"

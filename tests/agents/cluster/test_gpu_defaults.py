@@ -105,6 +105,16 @@ def test_the_warning_of_a_gap_names_its_cause(micro, monkeypatch, caplog, change
     assert "another model" not in caplog.text
 
 
+@pytest.mark.parametrize(("mean", "warns"), [(0.002, False), (0.1, True)])
+def test_one_token_of_a_rounding_engine_is_no_warning(micro, monkeypatch, caplog, mean, warns):
+    monkeypatch.setattr("pz_agents.learner.devices.bfloat16_is_quick", lambda: True)
+    chosen = settings(model=str(micro), engines=1, precision="bfloat16")
+    updater = PolicyUpdater(load_model(str(micro)).network, chosen)
+    gap = {"engine_gap": 2.0, "mismatch_kl": mean, "mismatch_ratio": 1.0, "mismatch_square": 1.0}
+    updater.step_metrics([gap])
+    assert ("An engine sampled" in caplog.text) == warns
+
+
 # Adapters.
 
 
