@@ -63,6 +63,8 @@ def evaluate(
     Raises:
         ConfigError: ``run`` holds no run, or its game or its agent must be named.
     """
+    if episodes not in (None, "all") and not (isinstance(episodes, int) and episodes > 0):
+        raise ConfigError(f"`episodes` is a number from 1, or `all`; got {episodes!r:.40}")
     folder, given = os.fspath(run), agent_kwargs or {}
     policy = read_policy(agent, folder) if agent else find_run_policy(folder, takes_own_agent=True)
     check_tools(policy, given, takes_own_file=True)
@@ -79,7 +81,7 @@ def evaluate(
         evaluation = plan_evaluation(policy, env, turns, given)
         if differences := compare_with_run(policy, evaluation):
             warn_once(describe_other_play(folder, differences))
-    count = count_verdict_episodes(folder) or _EPISODES if episodes is None else episodes
+    count = episodes or count_verdict_episodes(folder) or _EPISODES
     concurrency = policy.run.get("slots") or policy.run.get("concurrency") or 16
     if policy.is_method:
         player = load_player(policy, evaluation, slots=concurrency)
@@ -134,4 +136,4 @@ def _read_settings(policy: Policy) -> Any:
                 f"{policy.name} needs the code {name}, which is run only if it is a file outside "
                 f"the run's folder. For the score without it: pz-agents eval --model {policy.name}"
             )
-    return read_settings(folder)
+    return read_settings(folder).model_copy(update={"agent": policy.agent})

@@ -68,11 +68,8 @@ def _find_run(spec: CellSpec) -> _Run | None:
     is_run = spec.is_trained or spec.run_method or read_run(spec.model)
     if spec.as_run is False or not is_run or not (policy := policy_of(spec)).run:
         return None
-    path = (
-        {"path": spec.env_kwargs["path"]}
-        if policy.record.files and "path" in spec.env_kwargs
-        else {}
-    )
+    is_on_file = bool(policy.record.files)
+    path = {name: value for name, value in spec.env_kwargs.items() if is_on_file and name == "path"}
     return _Run(spec, policy, plan_evaluation(policy, spec.env, spec.max_turns, env_kwargs=path))
 
 
@@ -107,22 +104,23 @@ def _follow(spec: CellSpec, leaders: Sequence[_Run]) -> CellSpec:
 
 def _take_limits(spec: CellSpec, run: _Run) -> CellSpec:
     """Fill in the run's limits, and the seed and the tasks of a stored run."""
-    filled = spec._filled
-    values: dict[str, Any] = {
-        key: getattr(run.evaluation, field) for key, field in LIMITS.items() if key in filled.limits
+    filled, evaluation = spec._filled, run.evaluation
+    is_given = bool(spec.as_run) and "as_run" not in filled.limits
+    limits: dict[str, Any] = {
+        key: getattr(evaluation, field) for key, field in LIMITS.items() if key in filled.limits
     }
-    if spec.as_run is None or "as_run" in filled.limits:
-        values["as_run"] = True
+    if not is_given:
+        limits["as_run"] = True
+        before = {name: getattr(spec, name) for name in (*limits, "agent_kwargs", "trained_on")}
+        filled = replace(filled, replaced=filled.replaced or before)
     tasks: dict[str, Any] = {}
     if not (spec.is_trained or run.spec.is_trained):
-        if filled.has_default_seed:
-            tasks["seed"] = run.evaluation.seed
-        if "as_run" not in values:  # a run that asks by itself changes no row's tasks or bill
-            tasks["env_kwargs"] = {**run.evaluation.env_kwargs, **spec.env_kwargs}
-            if "episodes" in filled.limits and not spec.tasks:
-                tasks["episodes"] = count_verdict_episodes(run.policy.name) or spec.episodes
-    if "as_run" in values and not filled.replaced:
-        before = {name: getattr(spec, name) for name in (*values, "agent_kwargs", "trained_on")}
-        filled = replace(filled, replaced=before)
-    spec = located(spec.model_copy(update=values | tasks))
-    return spec._with_filled(replace(filled, limits={**filled.limits, **values}))
+        # A run that asks by itself changes no other row's seed, and no row's tasks.
+        if filled.has_default_seed and (is_given or spec is run.spec):
+            tasks["seed"] = evaluation.seed
+        if is_given:
+            tasks["env_kwargs"] = {**evaluation.env_kwargs, **spec.env_kwargs}
+        if is_given and "episodes" in filled.limits and not spec.tasks:
+            tasks["episodes"] = count_verdict_episodes(run.policy.name) or spec.episodes
+    spec = located(spec.model_copy(update=limits | tasks))
+    return spec._with_filled(replace(filled, limits={**filled.limits, **limits}))
