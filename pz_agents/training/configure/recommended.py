@@ -108,7 +108,7 @@ def recommend(
     Raises:
         ConfigError: a game does not exist.
     """
-    sources = []
+    sources = [explain("so that a table shows the verdict's score", {"as_run": True})]
     model = find_model(given, trainer)
     if record is None and (tasks := narrow_tasks(given, model)):
         sources.append(explain("tasks that small models can learn", {"env_kwargs": tasks}))
