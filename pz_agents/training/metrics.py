@@ -169,7 +169,6 @@ _UNLESS_ZERO = {
     "retries": "improve {improve:.2f}",
     "archive/cells": "best found {archive/best_score:g}",
     "env_success": "env success {env_success:.3f}",
-    "shows_form": "well-formed {well_formed:.0%}",
     "stale_groups": "stale {stale_groups:.0f}",
     "failed_episodes": "failed episodes {failed_episodes:.0f}",
     "failed_priors": "failed priors {failed_priors:.0f}",
@@ -215,7 +214,6 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
             if name.startswith("eval_") or name.rpartition("/")[2] not in _OF_THE_EXPERT
         }
     shown: dict[str, Any] = {**metrics, "cut": share_of_cut_replies(metrics)}
-    shown["shows_form"] = metrics.get("well_formed", 1) < 1 or "ignores_penalty" in metrics
     searches = metrics.get("validation/searches", 1)
     shown["validated_player"] = "search wins" if searches else "critic wins"
     if metrics.get("sampled_tokens"):
@@ -229,6 +227,8 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
     is_same = shown.get("eval_reward") == shown.get("eval_success")
     reward = () if is_same else ("eval reward {eval_reward:.3f}",)
     parts = _fill((*line, *unless_zero, *_END, *reward), shown)
+    if metrics.get("well_formed", 1) < 1 or "ignores_penalty" in metrics:  # 100% if it is trained
+        parts += _fill(("well-formed {well_formed:.0%}",), shown)
     of_user = [name for name in metrics if name.startswith(_OF_USER) and metrics[name] is not None]
     parts += [f"{name} {metrics[name]:.4g}" for name in of_user[:_MAX_USER_METRICS]]
     return " ".join((*parts, *_by_environment(metrics)))
