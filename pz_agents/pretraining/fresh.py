@@ -32,7 +32,7 @@ class FreshModel(KeptModel):
 
     def __init__(self, name: str) -> None:
         self.name, self.recipe = name, _RECIPE
-        self.identity = f"{derive_seed(name, REVISION):016x}"
+        self.identity = f"{derive_seed(name, _RECIPE.layers, _RECIPE.width, REVISION):016x}"
 
     @property
     def record(self) -> PlayRecord:

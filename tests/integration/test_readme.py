@@ -43,7 +43,7 @@ def test_the_tutorials_game_holds_tasks_out_and_can_be_won_within_its_turn_limit
     name = f"{tmp_path / 'garden.py'}:Garden"
     train, test = make_env(name, purpose="train"), make_env(name, purpose="eval")
     assert set(train.tasks).isdisjoint(test.tasks)
-    limit = int(re.search(r"max_turns=(\d+)", tutorial)[1])
+    limit = int(re.search(r"max_turns = (\d+)", tutorial)[1])
     for seed in range(20):
         test.reset(seed=seed)
         down, right = (goal - start for start, goal in zip(test.player, test.goal, strict=True))
