@@ -331,9 +331,10 @@ class _Scheduler:
         self.running = strand
         before = _foreign_threads()
         strand.advance(answer)
-        has_started = self.may_start_threads and bool(_foreign_threads() - before)
+        has_started = bool(_foreign_threads() - before)
+        runs_alone = self.may_start_threads and (self.has_threads or has_started)
         with keep_others_waiting():
-            while (self.has_threads or has_started) and strand.requests is not None:
+            while runs_alone and strand.requests is not None:
                 strand.advance(self.batcher.generate_each([strand.requests])[0])
         if isinstance(strand.outcome, InfraError | KeyboardInterrupt | SystemExit):
             raise strand.outcome

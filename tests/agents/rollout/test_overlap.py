@@ -102,7 +102,8 @@ class WrapsModel(ZeroShot):
 def test_slow_reply_delays_no_other_episode(name, is_trained):
     hold = FirstCallWaits()
     with CrowdedServer(hold=hold) as server:
-        model = load_model(server.spec)
+        # The context is given, since a thread that lists the models would pass for the agent's.
+        model = load_model(f"{server.spec}?context=4096")
         if is_trained and name != "reflexion":
             agent = StateRecorder(load_trainee(name, model, {}, {}))
         else:
