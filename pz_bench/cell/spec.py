@@ -125,7 +125,7 @@ class Filled:
         presets: the row's `presets`.
         built_in: the built-in matrix and the number of its row, if all of `train` is that row's.
         agent_kwargs: the decoding that `as_run` has taken from a run.
-        has_default_seed: the matrix names no seeds.
+        unwritten: those of `seeds` and `env_kwargs` that the matrix leaves out.
         replaced: the values that the cell had before a run beside it asked for `as_run`.
     """
 
@@ -134,7 +134,7 @@ class Filled:
     presets: str = field(default="", compare=False)
     built_in: str = field(default="", compare=False)
     agent_kwargs: Mapping[str, Any] = field(default_factory=dict, compare=False)
-    has_default_seed: bool = field(default=False, compare=False)
+    unwritten: frozenset[str] = field(default=frozenset(), compare=False)
     replaced: Mapping[str, Any] = field(default_factory=dict, compare=False)
 
 

@@ -25,6 +25,8 @@ _ROUNDING = 5e-4
 def describe_differences(specs: Sequence[CellSpec]) -> str | None:
     """Return one line that says where these cells play otherwise than their runs' verdicts."""
     rows = _group_seeds(specs)
+    if any(spec.as_run for spec in specs) and not any(policy_of(row[0]).run for row in rows):
+        return "`as_run` changes only the mean: none of these cells is played by a trained run"
     differences = [phrase for seeds in rows for phrase in _compare_with_run(seeds)]
     if not differences:
         return None

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.evaluation import read_run
 from pz_agents.evaluation.plan import Policy, plan_evaluation, select_decoding
 from pz_agents.models import KINDS
@@ -116,9 +117,9 @@ def _take_limits(spec: CellSpec, run: _Run) -> CellSpec:
     tasks: dict[str, Any] = {}
     if not (spec.is_trained or run.spec.is_trained):
         # A run that asks by itself changes no other row's seed, and no row's tasks.
-        if filled.has_default_seed and (is_given or spec is run.spec):
+        if "seeds" in filled.unwritten and (is_given or spec is run.spec):
             tasks["seed"] = evaluation.seed
-        if is_given:
+        if is_given and ("env_kwargs" in filled.unwritten or spec.env == QUESTIONS_ENV):
             tasks["env_kwargs"] = {**evaluation.env_kwargs, **spec.env_kwargs}
         if is_given and "episodes" in filled.limits and not spec.tasks:
             tasks["episodes"] = count_verdict_episodes(run.policy.name) or spec.episodes

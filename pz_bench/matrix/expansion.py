@@ -65,6 +65,7 @@ _MAX_CELLS = 100_000
 """The most cells of one matrix, counted before `exclude` takes any away."""
 
 _LIMITS = ("episodes", *(name for name in CellSettings.model_fields if name.startswith("max_")))
+_TAKEN_FROM_RUNS = frozenset({"seeds", "env_kwargs"})
 
 
 def expand(matrix: Matrix) -> list[CellSpec]:
@@ -340,8 +341,8 @@ def _expand_row(
                 if trained:
                     spec = _write_out_computed(spec)
                 spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
-                if "seeds" not in {*given, *matrix.model_fields_set}:
-                    spec = spec._with_filled(replace(spec._filled, has_default_seed=True))
+                unwritten = _TAKEN_FROM_RUNS - {*given, *matrix.model_fields_set}
+                spec = spec._with_filled(replace(spec._filled, unwritten=unwritten))
                 labels = Labels(label and fill_label(label, spec), column)
                 yield spec, labels
                 if trained:

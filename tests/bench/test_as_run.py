@@ -188,3 +188,19 @@ def test_refusal_finds_no_cell_that_was_played_as_run():
     store.finish_cell(store.create_cell(Path("runs"), spec, identity(spec)), "done")
     [job] = runner.plan(Path("runs"), cells(["grpo"], as_run=False))
     assert job.state == "owed"
+
+
+def test_runs_keep_their_own_columns():
+    for name, kwargs in (("near", {}), ("far", {"max_position": 7})):
+        settings = {"algorithm": "unizero", "env": LINE, "env_kwargs": kwargs, "max_turns": 4}
+        Path(name).mkdir()
+        Path(name, "config.json").write_text(json.dumps(settings | {"seed": 3}))
+    specs = select(agents=["near", "far"], as_run=True).cells
+    assert [spec.env_kwargs for spec in specs] == [{}, {}, *[{"max_position": 7}] * 2]
+    [named] = select(agents=["far"], envs=[LINE], as_run=True).cells
+    assert (named.env_kwargs, named.seed, named.max_turns) == ({"max_position": 7}, 3, 4)
+
+
+def test_flag_without_a_run_is_named():
+    specs = select(agents=["random"], envs=[LINE], as_run=True).cells
+    assert "played by a trained run" in describe_differences(specs)
