@@ -152,6 +152,8 @@ def write_runs(release):
         Path("stateful.py").write_text(STATEFUL)
         runs["state"] = runs["grpo"] | {"algorithm": "stateful:MINE", "agent": "stateful:Counting"}
         sys.path.insert(0, "")
+    if FORMAT_VERSION >= 12:
+        runs["muon"] = runs["grpo"] | {"optimizer": "muon", "as_run": True, "verdict_episodes": 4}
     for name, values in runs.items():
         shutil.rmtree(name, ignore_errors=True)
         train(settings_of(values, name), Path(name))

@@ -41,11 +41,12 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    *itertools.product([f"format-{number}" for number in range(6, 12)], ["exploring"]),
+    *itertools.product([f"format-{number}" for number in range(6, 13)], ["exploring"]),
     ("format-8", "recommended"),
     *itertools.product(
-        ["format-9", "format-10", "format-11"], ["recommended", "warm-latent", "warm-text"]
+        [f"format-{number}" for number in range(9, 13)], ["recommended", "warm-latent", "warm-text"]
     ),
+    ("format-12", "muon"),
 ]
 LAST = Path("checkpoints/step_000002")
 
@@ -76,10 +77,10 @@ def content(folder):
 
 
 def find_moments(value):
-    """Yield AdamW's moments from anywhere in a saved state."""
+    """Yield the optimizer's moments from anywhere in a saved state."""
     if isinstance(value, dict):
         if "exp_avg" in value:
-            yield from (value[name] for name in ("step", "exp_avg", "exp_avg_sq"))
+            yield from (value[name] for name in ("step", "exp_avg", "exp_avg_sq") if name in value)
         for part in value.values():
             yield from find_moments(part)
 
@@ -114,7 +115,7 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
     assert type(settings)(**states[-2]).resolved() == settings.resolved()
 
 
-@pytest.mark.parametrize("release", [f"format-{number}" for number in range(7, 12)])
+@pytest.mark.parametrize("release", [f"format-{number}" for number in range(7, 13)])
 def test_a_stored_learning_agent_goes_on_with_what_it_saved(unpack, release):
     run = unpack(release, "learn")
     policy = train(longer(run), run, resume="must")
