@@ -1,13 +1,15 @@
 """An algorithm with a state, and what `check` finds in it."""
 
 import pickle
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import partial
 
+import numpy as np
 import pytest
 
 from pz_agents.algorithms import Algorithm, grpo
 from pz_agents.algorithms.check import check_algorithm
+from pz_agents.algorithms.rows import TrainRow, note_stale
 from pz_agents.errors import AlgorithmError
 from pz_agents.rollout import Limits, RolloutContext, Task, single
 from pz_agents.rollout.episode import KeptSlots
@@ -39,6 +41,16 @@ def test_state_survives_replace_and_pickle():
     assert pickle.loads(pickle.dumps(mine)).state is Counter
     assert mine == Algorithm(*grpo.GRPO_SHUFFLED, state=Counter)
     assert mine != grpo.GRPO_SHUFFLED == mine._replace(state=None)
+
+
+def test_row_pickled_by_0_11_loads():
+    ids, zeros = np.arange(3, dtype=np.int32), np.zeros(3, np.float32)
+    row = TrainRow(ids, ids > 0, zeros, ids, ids, zeros, "episode", "group")
+    stored = [getattr(row, item.name) for item in fields(row) if item.name != "stale"]
+    loaded = object.__new__(TrainRow)
+    loaded.__setstate__(stored)
+    assert note_stale(loaded, version=2).stale.tolist() == [False, True, False]
+    assert loaded.stale is None
 
 
 def test_algorithm_is_still_a_tuple_of_five():
