@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Literal
 
@@ -153,11 +154,23 @@ def _check_update(settings: TrainSettings) -> None:
         )
 
 
+def _has_protocol_prompt(settings: TrainSettings) -> bool:
+    """Return whether `agent_kwargs.prompt` is a protocol's, and no argument of a user's class."""
+    from pz_agents.prompting.agents import ZeroShot
+    from pz_agents.sdk.arguments import list_parameters
+    from pz_agents.sdk.loading import load_object
+
+    if not isinstance(settings.agent_kwargs.get("prompt"), Mapping):
+        return False
+    parameter = list_parameters(load_object(settings.agent)).get("prompt")
+    return parameter in (None, list_parameters(ZeroShot)["prompt"])
+
+
 def _check_agent(settings: TrainSettings) -> None:
     """Raise what keeps the run's algorithm from training its agent."""
     for name in settings.agent_kwargs.keys() & {"temperature", "max_new_tokens", "model"}:
         raise ConfigError(f"`agent_kwargs.{name}` is a setting of the run: --set {name}=VALUE")
-    if settings.agent_kwargs.get("prompt") is not None and needs_prompted_agent(settings):
+    if needs_prompted_agent(settings) and _has_protocol_prompt(settings):
         raise ConfigError(
             f"{settings.algorithm} writes prompts or replies itself, so it cannot train the agent "
             f"{settings.agent} with a protocol's `prompt`. Take grpo, gigpo, rloo, dapo or gspo"

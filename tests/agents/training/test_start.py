@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.commands.start_check import check_start
+from pz_agents.prompting import ZeroShot
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.configure.remarks import list_remarks
 from pz_bench.matrix import Matrix, expand
@@ -45,6 +46,23 @@ def test_matrix_refuses_what_train_does(algorithm, given, words):
     row = {"algorithms": [algorithm], "environments": [LINE], "models": ["mini"], "train": given}
     [spec] = expand(Matrix(name="m", rows=[row]))
     assert words in explain_refusal(spec)
+
+
+class OwnPrompt(ZeroShot):
+    def __init__(self, model, prompt="", **options):
+        super().__init__(model, **options)
+
+
+@pytest.mark.parametrize("prompt", ["Be brief.", {"system": "Be brief."}])
+def test_own_prompt_is_no_protocols(prompt):
+    given = {"model": "mini", "agent_kwargs": {"prompt": prompt}}
+    check_start(build("sft", agent=f"{__file__}:OwnPrompt", **given), here=False)
+
+
+def test_sft_refuses_a_protocols_prompt():
+    settings = build("sft", model="mini", agent_kwargs={"prompt": {"user": "Go."}})
+    with pytest.raises(ConfigError, match="a protocol's `prompt`"):
+        check_start(settings, here=False)
 
 
 def test_run_for_another_machine_needs_no_model_here():
