@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 
 from pz_envs import catalog
 from pz_envs.seeding import evaluation_seed
 
 _EPISODES = 100
+_SECONDS = 10.0
+"""A game that needs longer to begin these episodes gets no advice on its tasks."""
 
 
 def list_advice(env_id: str) -> Iterator[str]:
     """Yield a line for each thing that a user's game should declare."""
     if not catalog._is_users(catalog.find(env_id)):
         return
-    with closing(catalog.make_env(env_id, purpose="eval")) as env:
+    # Foreign code: only a rule may fail the check.
+    with suppress(Exception), closing(catalog.make_env(env_id, purpose="eval")) as env:
         game = env.unwrapped
         if "default_max_turns" in vars(game) and not getattr(type(game), "default_max_turns", None):
             yield (
@@ -24,12 +28,15 @@ def list_advice(env_id: str) -> Iterator[str]:
             )
         if env.task_range is not None or env.weighs_tasks is not None:
             return
-        seeds = (evaluation_seed(env_id, number) for number in range(_EPISODES))
-        tasks = {env.reset(seed=seed)[1]["task_id"] for seed in seeds}
-    if 1 < len(tasks) < _EPISODES:
-        yield (
-            f"{_EPISODES} held-out episodes play only {len(tasks)} different tasks. To play each "
-            "once, set `self.task_range = range(len(tasks))`, and begin the task "
-            '`options["index"]` in `_start`. If some are drawn more often on purpose, set '
-            "`weighs_tasks = True`"
-        )
+        tasks, deadline = set(), time.monotonic() + _SECONDS
+        for number in range(_EPISODES):
+            if time.monotonic() > deadline:
+                return
+            tasks.add(env.reset(seed=evaluation_seed(env_id, number))[1]["task_id"])
+        if 1 < len(tasks) < _EPISODES:
+            yield (
+                f"{_EPISODES} held-out episodes play only {len(tasks)} different tasks. To play "
+                "each once, set `self.task_range = range(len(tasks))`, and begin the task "
+                '`options["index"]` in `_start`. If some are drawn more often on purpose, set '
+                "`weighs_tasks = True`"
+            )

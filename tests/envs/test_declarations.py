@@ -40,6 +40,13 @@ class Late(Drawn):
     def __init__(self):
         super().__init__()
         self.default_max_turns = 5
+
+
+class Scarce(Drawn):
+    def _start(self, seed, options):
+        if seed % 7 == 3:
+            raise ValueError("no level for this seed")
+        return super()._start(seed, options)
 """
 
 
@@ -80,6 +87,15 @@ def test_family_counts_turns_from_arguments(env, kwargs, turns):
 def test_check_advises(game, words):
     advice = list(list_advice(f"./games.py:{game}"))
     assert [words in line for line in advice] == ([True] if words else [])
+
+
+def test_advice_fails_no_check():
+    assert list(list_advice("./games.py:Scarce")) == []
+
+
+def test_slow_game_is_not_sampled(monkeypatch):
+    monkeypatch.setattr("pz_envs._advice._SECONDS", -1.0)
+    assert list(list_advice("./games.py:Drawn")) == []
 
 
 @pytest.mark.parametrize(("draw", "weighs"), [("uniform", False), ("faithful", True)])
