@@ -398,6 +398,12 @@ def choose_concurrency(spec: CellSpec, model: LanguageModel | None) -> int:
     return concurrency
 
 
+def _make_noting_draw(make: MakeEnv, declared: set[bool | None], env_id: str) -> TextEnv:
+    env = make(env_id)
+    declared.add(env.weighs_tasks)
+    return env
+
+
 def _evaluate(
     spec: CellSpec,
     agent: Agent,
@@ -421,12 +427,7 @@ def _evaluate(
         wants_commands = getattr(agent, "needs_admissible_commands", False)
         make_game = partial(make_cell_env, spec, evaluation.env_kwargs, wants_commands)
     declared: set[bool | None] = set()
-
-    def make(env_id: str) -> TextEnv:
-        env = make_game(env_id)
-        declared.add(env.weighs_tasks)
-        return env
-
+    make = partial(_make_noting_draw, make_game, declared)  # an agent may pickle it
     with contextlib.closing(store.EpisodeLog(folder)) as log:
         owed = [number for number in range(spec.episodes) if number not in log.numbers]
         progress("evaluate", spec.episodes - len(owed), spec.episodes)

@@ -52,6 +52,19 @@ def loss(tokens, options):
 
 MINE = GRPO._replace(loss=loss)
 """
+POOL = """
+import pickle
+from pz_agents.rollout import run_episodes
+
+class First:
+    def act(self, turns):
+        return ["1"] * len(turns)
+
+class Pool(First):
+    def play_episodes(self, specs, make_env, **options):
+        sent = pickle.loads(pickle.dumps(make_env))
+        return run_episodes(First(), specs, make_env=sent, **options)
+"""
 LINE = "pz/NumberLine-v0"
 TRAIN = {"steps": 1, "groups_per_step": 3, "group_size": 8, "choose": True, "learning_rate": 1e-3}
 
@@ -100,6 +113,12 @@ def test_an_edited_algorithm_trains_again_and_no_other_row_does():
     board = report.build([start, grpo, mine], "m")
     assert [row.trained for row in board.rows if "MINE" in row.label] == [True]
     assert not Path("was run").exists()
+
+
+def test_an_agent_may_pickle_make_env():
+    Path("pool.py").write_text(POOL)
+    (cell,) = map(measure, plan("./pool.py:Pool", episodes=2))
+    assert [episode.success for episode in cell.episodes] == [True, True]
 
 
 def test_an_environment_with_splits_is_not_scored_on_trained_tasks():
