@@ -183,6 +183,8 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
         agent = "zeroshot"
     # pz finds a user's file by itself, but runs a program or a module only if it is named.
     is_found = agent in BUILT_IN or find_own_code(agent, str(folder))
+    tools = getattr(settings, "agent_kwargs", {}).get("tools") if agent != "zeroshot" else None
+    unfound = tools if tools and not find_own_code(str(tools), str(folder)) else None
     if datasets := getattr(settings, "datasets", ()):
         flags = ["--data", datasets[0].path, *(() if agent == "zeroshot" else ("--agent", agent))]
         for name, value in getattr(settings, "agent_kwargs", {}).items():
@@ -190,10 +192,13 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
         yield "evaluate", f"pz-agents eval --model {run} {shlex.join(flags)}"
     else:
         named = "" if is_found else f" -a {shlex.quote(agent)}"
-        yield "watch", f"pz-bench view {run}{named} --as-run"
+        last = ["--set", spell_setting("agent_kwargs.tools", unfound)] if unfound else []
+        as_run = shlex.join(["--as-run", *last])
+        yield "watch", f"pz-bench view {run}{named} {as_run}"
         player = run if is_found else f"{shlex.quote(agent)} --model {run}"
         count = count_verdict_episodes(str(folder)) or _COMPARED_EPISODES
-        yield "compare", f"pz-bench run -a {player} -a random -n {count} --as-run"
+        control = "" if unfound else " -a random"  # `--set` reaches every row
+        yield "compare", f"pz-bench run -a {player}{control} -n {count} {as_run}"
     if getattr(settings, "warm_start", None) and (folder / "policy/language").is_dir():
         yield "the model", f"pz-agents eval --agent {run} --set mode=zeroshot"
         flags = ["--algorithm", "grpo", "--preset", "recommended", "--out", f"{folder}-grpo"]
@@ -204,9 +209,11 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     if not (datasets and imitates(settings.algorithm)):
         options = "" if is_found else f", agent={agent!r}"
         options += f", env={settings.env!r}" if getattr(settings, "envs", ()) else ""
+        options += f", agent_kwargs={{'tools': {unfound!r}}}" if unfound else ""
         yield "its score", f"print(pz_agents.evaluate({str(folder)!r}{options}))"
     if agent in BUILT_IN:
-        yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r})"
+        options = f", kwargs={{'tools': {tools!r}}}" if tools else ""
+        yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r}{options})"
         if not datasets:
             kwargs = {"purpose": "eval", "admissible_commands": True, **settings.env_kwargs}
             yield "its game", f"env = {spell_make_env(settings.env, kwargs)}"

@@ -180,6 +180,8 @@ def _plan_runs_agent(
     agent, kwargs = policy.agent, dict(policy.run.get("agent_kwargs", {}))
     if policy.is_method or agent == "zeroshot":
         return dict(recorded), {**kwargs, **given}
+    if isinstance(tools := kwargs.get("tools"), str):  # its path may need another working folder
+        kwargs["tools"] = find_own_code(tools, policy.name) or tools
     target = load_object(agent)
     if is_program(agent) and not recorded.get("choose"):
         recorded = select_play_settings(target, recorded)

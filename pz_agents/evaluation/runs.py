@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Literal
 
 from pz_agents.algorithms import ALGORITHMS, imitates
@@ -29,6 +30,7 @@ from pz_agents.rollout.evaluate import Result
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.overlap import choose_concurrency
 from pz_agents.training._run_files import read_json
+from pz_agents.training.inputs import find_working_folder
 from pz_agents.training.own_code import find_own_code
 from pz_agents.training.verdict import count_verdict_episodes
 from pz_envs._inspection import find_turn_limit
@@ -73,7 +75,7 @@ def evaluate(
     is_on_data = env is None and bool(policy.record.files)
     if is_on_data:
         evaluation = evaluation_of_settings(
-            policy.run, agent_kwargs={**policy.run["agent_kwargs"], **given}
+            policy.run, agent_kwargs={**policy.run.get("agent_kwargs", {}), **given}
         )
     else:
         env = find(env or default_env(policy.record, folder, "`env`")).id
@@ -102,29 +104,36 @@ def _evaluate_model(
     model = load_model(policy.name)
     agent = load_player(policy, evaluation, model)
     how: dict[str, Any] = {"concurrency": choose_concurrency(agent, concurrency)}
-    if evaluation.env == DATA_ENV:
-        settings = _read_settings(policy)
-        rows = run_mixture(settings, "eval")
-        if imitates(settings.algorithm) and not are_questions(rows):
-            raise ConfigError(
-                f"{policy.name} has imitated chats, which have no score. For their loss: "
-                f"pz-agents eval --model {policy.name} --data {min(policy.record.files)}"
-            )
-        count = len(rows) if count == "all" else min(count, len(rows))
-        how |= {
-            "make": env_factory(settings, agent, "eval", lambda split: rows),
-            "first_seed": ORDERED,
-        }
-    result = held_out.evaluate(agent, evaluation, count, **how)
-    if not evaluation.reward_function:
-        return result
-    with contextlib.closing(Player(_read_settings(policy), model)) as player:
-        paid = player.apply_reward_functions(result.episodes, "eval")
+    with contextlib.ExitStack() as stack:
+        settings = None
+        if evaluation.env == DATA_ENV:
+            settings = stack.enter_context(_open_settings(policy))
+            rows = run_mixture(settings, "eval")
+            if imitates(settings.algorithm) and not are_questions(rows):
+                raise ConfigError(
+                    f"{policy.name} has imitated chats, which have no score. For their loss: "
+                    f"pz-agents eval --model {policy.name} --data {min(policy.record.files)}"
+                )
+            count = len(rows) if count == "all" else min(count, len(rows))
+            how |= {
+                "make": env_factory(settings, agent, "eval", lambda split: rows),
+                "first_seed": ORDERED,
+            }
+        result = held_out.evaluate(agent, evaluation, count, **how)
+        if not evaluation.reward_function:
+            return result
+        settings = settings or stack.enter_context(_open_settings(policy))
+        with contextlib.closing(Player(settings, model)) as player:
+            paid = player.apply_reward_functions(result.episodes, "eval")
     return replace(result, episodes=tuple(paid))
 
 
-def _read_settings(policy: Policy) -> Any:
-    """Return a run's settings. That runs the files that they name, so these must be the user's."""
+@contextlib.contextmanager
+def _open_settings(policy: Policy) -> Iterator[Any]:
+    """Yield a run's settings, in the working folder that their relative paths need.
+
+    That runs the files that they name, so these must be the user's.
+    """
     from pz_agents.training.configure.loading import read_settings
 
     folder = find_run_folder(policy.name)
@@ -136,4 +145,8 @@ def _read_settings(policy: Policy) -> Any:
                 f"{policy.name} needs the code {name}, which is run only if it is a file outside "
                 f"the run's folder. For the score without it: pz-agents eval --model {policy.name}"
             )
-    return read_settings(folder).model_copy(update={"agent": policy.agent})
+    home = find_working_folder(folder)
+    if home is None or home.resolve().is_relative_to(folder.resolve()):
+        home = Path()
+    with contextlib.chdir(home):
+        yield read_settings(folder).model_copy(update={"agent": policy.agent})

@@ -33,4 +33,6 @@ def find_run_folder(name: str) -> Path:
     """Return the run's own folder, given that or the folder of its policy or of a checkpoint."""
     path = Path(name).expanduser().absolute()
     path = path.parent if path.name == "policy" else path
-    return path.parent.parent if path.parent.name == "checkpoints" else path
+    # Users also keep whole runs in a folder of that name.
+    is_checkpoint = path.parent.name == "checkpoints" and not (path / "run.lock").is_file()
+    return path.parent.parent if is_checkpoint else path

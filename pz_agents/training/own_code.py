@@ -7,6 +7,7 @@ from pathlib import Path
 
 from pz_agents.models import is_hub_id
 from pz_agents.models.files.commits import strip_backend
+from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.training.inputs import find_working_folder
 
 
@@ -18,8 +19,7 @@ def find_own_file(env: str, policy: str) -> str | None:
     if is_hub_id(strip_backend(policy)):
         return None
     path, _, name = env.rpartition(":")
-    folder = Path(policy).expanduser().resolve()
-    run = folder.parent if folder.name == "policy" else folder
+    run = find_run_folder(os.path.realpath(os.path.expanduser(policy)))
     if not (path.endswith(".py") and policy and os.path.isfile(run / "run.lock")):
         return None
     home = find_working_folder(run)

@@ -12,6 +12,7 @@ import pz_agents
 import pz_bench
 from pz_agents import cli
 from pz_agents.evaluation import cli as evaluation
+from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.policy_records.trained_tasks import episode_key
 from pz_agents.rollout.evaluation import Evaluation
 from pz_bench import store
@@ -120,7 +121,7 @@ def train(method, more=""):
     game = "--env ./pond.py:Pond --set env_kwargs.chance=0.03 --set max_turns=24 --seed 5"
     sizes = f"--steps 1 --set verdict_episodes={EPISODES} --set eval_episodes=0"
     said = pz(f"train {METHODS[method]} {game} {sizes} {more} --out run").stderr
-    return dict(re.findall(r"(?m)^(watch|compare|its score): +(.*)", said))
+    return dict(re.findall(r"(?m)^(watch|compare|its score|in Python): +(.*)", said))
 
 
 def read_verdict(player):
@@ -185,20 +186,51 @@ def test_other_play_is_named(capsys, caplog, no_plots):
 
 
 @pytest.mark.slow
-def test_evaluate_pays_by_the_reward_function(no_plots):
+def test_evaluate_pays_by_the_reward_function(monkeypatch, no_plots):
     Path("pay.py").write_text("def pay(completions, **rest):\n    return [7.0] * len(completions)")
     train("grpo", "--set reward_function=./pay.py:pay")
     assert list_rewards(pz_agents.evaluate("run").episodes) == read_verdict("after")[0]
     assert "no reward_function" in pz("eval --agent run -n 1").stderr
+    rewards = read_verdict("after")[0]
+    [checkpoint] = Path("run/checkpoints").glob("step*")
+    assert list_rewards(pz_agents.evaluate(checkpoint).episodes) == rewards
+    monkeypatch.chdir("run")
+    assert list_rewards(pz_agents.evaluate(".").episodes) == rewards
 
 
 @pytest.mark.slow
-def test_evaluate_asks_the_verdicts_rows(no_plots):
+@pytest.mark.parametrize("tools", ["./kit.py", "kit:look"])
+def test_printed_lines_have_the_tools(tools, monkeypatch, no_plots):
+    Path("kit.py").write_text('def look() -> str:\n    """Look."""\n    return "A pond."\n')
+    monkeypatch.syspath_prepend(Path.cwd())
+    agent = f"--agent tools --set agent_kwargs.tools={tools} --model mini?chat_template=qwen2_5"
+    printed = train("grpo", f"{agent} --set choose=false --set max_turns=2")
+    rewards = pytest.approx(read_verdict("after")[0], abs=1e-6)
+    assert list_rewards(eval(printed["its score"].removeprefix("print")).episodes) == rewards
+    assert "look" in eval(printed["in Python"].removeprefix("agent =")).tool_names
+    assert bench([*shlex.split(printed["compare"])[1:], "--jobs", "1"]) == 0
+    if tools.endswith(".py"):
+        monkeypatch.chdir("run")
+        assert list_rewards(pz_agents.evaluate(".").episodes) == rewards
+
+
+def test_run_in_a_folder_named_checkpoints():
+    run = Path("checkpoints/run").absolute()
+    run.mkdir(parents=True)
+    (run / "run.lock").touch()
+    for folder in (run, run / "policy", run / "checkpoints/step", run / "checkpoints/step/policy"):
+        assert find_run_folder(str(folder)) == run
+
+
+@pytest.mark.slow
+def test_evaluate_asks_the_verdicts_rows(monkeypatch, no_plots):
     rows = "".join(f"What is {n} + 1?,{n + 1}\n" for n in range(200))
     Path("sums.csv").write_text(f"question,answer\n{rows}")
     pz(f"train {RL} --data sums.csv --steps 1 --set verdict_episodes=5 --out run")
     [tasks] = json.loads(Path("run/verdict.json").read_text())["tasks"].values()
     assert list(map(episode_key, pz_agents.evaluate("run").episodes)) == tasks
+    monkeypatch.chdir("run")
+    assert list(map(episode_key, pz_agents.evaluate(".").episodes)) == tasks
 
 
 def test_agent_in_the_runs_folder_is_not_run(no_plots):
