@@ -218,9 +218,10 @@ class Spec(CellSettings):
     def start(self) -> Self:
         """The cell that trains first: that of ``sft`` where there is one, else the source."""
         changes = {"algorithm": "sft", "train": self.sft, "sft": None, "own_algorithm": False}
+        source = self.source
         if not self.sft:
-            return self.source
-        return self.source.model_copy(update=changes)._with_filled(Filled(self._filled.limits))
+            return source
+        return source.model_copy(update=changes)._with_filled(Filled(source._filled.limits))
 
     def __setstate__(self, state: dict[Any, Any]) -> None:
         """Read a pickle; those up to 0.6.0 have no private attributes."""

@@ -13,6 +13,7 @@ from pz_agents.rollout.evaluation import NO_LIMIT
 from pz_bench import runner, store
 from pz_bench.cell import identity
 from pz_bench.cell.changes import Effect, list_changes
+from pz_bench.cell.given import list_given
 from pz_bench.cli import main
 from pz_bench.commands import notes
 from pz_bench.commands.play_notes import describe_differences, describe_unequal_rows
@@ -204,3 +205,11 @@ def test_runs_keep_their_own_columns():
 def test_flag_without_a_run_is_named():
     specs = select(agents=["random"], envs=[LINE], as_run=True).cells
     assert "played by a trained run" in describe_differences(specs)
+
+
+def test_sft_before_a_test_has_no_given_turn_limit():
+    """Else a stored cell of `sft` is not found, and all that starts from it is trained again."""
+    specs = cells(["grpo"], sft={"steps": 1}, tests=[{"environments": SOKOBAN, "episodes": 1}])
+    starts = [spec for spec in specs if spec.algorithm == "sft"]
+    assert starts
+    assert not any("max_turns" in list_given(spec, identity(spec)) for spec in starts)
