@@ -168,16 +168,19 @@ def evaluate(
 def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: bool) -> Policy:
     """Return the policy that ``--agent`` and ``--model`` name; a `folder` leaves ``kwargs``."""
     from pz_agents.algorithms import TRAINERS
-    from pz_agents.evaluation.plan import find_run_policy, find_trainer, read_policy
+    from pz_agents.evaluation.plan import check_tools, find_run_policy, find_trainer, read_policy
+    from pz_agents.evaluation.trained import drop_foreign_tools
     from pz_agents.sdk.loading import is_run, needs_model
 
     if is_run(agent):
-        return find_run_policy(agent)
+        check_tools(policy := find_run_policy(agent), kwargs, takes_own_file=True)
+        return policy
     if agent in TRAINERS and "folder" in kwargs:
         return read_policy(agent, str(kwargs.pop("folder")))
     if not is_on_file and (trainer := find_trainer(agent, model)):
         return read_policy(trainer, model)
-    return read_policy(agent, model if agent not in TRAINERS and needs_model(agent) else None)
+    policy = read_policy(agent, model if agent not in TRAINERS and needs_model(agent) else None)
+    return drop_foreign_tools(policy, kwargs)
 
 
 def _describe_play(policy: Policy, evaluation: Evaluation, given: Set[str]) -> Iterator[str]:
