@@ -68,6 +68,7 @@ def list_given(spec: Spec, parts: Identity) -> dict[str, Any]:
     train = {name: values["train"][name] for name in _given_names(spec.train, filled.train)}
     sources = {"presets": filled.presets, "built_in": filled.built_in, DEBUG_MODE: _is_debug(spec)}
     given = {name: values[name] for name in _given_names(values, filled.limits)}
+    given.get("trained_on", {}).pop("max_turns", None)  # only pz writes it
     given["agent_kwargs"] = {
         name: values["agent_kwargs"][name] for name in spec._given_agent_kwargs
     }

@@ -213,3 +213,14 @@ def test_sft_before_a_test_has_no_given_turn_limit():
     starts = [spec for spec in specs if spec.algorithm == "sft"]
     assert starts
     assert not any("max_turns" in list_given(spec, identity(spec)) for spec in starts)
+
+
+def test_stored_test_with_its_sources_limit_is_kept():
+    runs, tests = Path("runs"), [{"environments": SOKOBAN, "episodes": 1}]
+    trained, tested = cells(["grpo"], tests=tests)
+    earlier = tested._with_default_turns(trained.max_turns)._with_source_turns(trained.max_turns)
+    assert earlier.max_turns != tested.max_turns
+    for spec in (trained, earlier):
+        folder = store.create_cell(runs, spec, identity(spec))
+        store.write_cell(folder, replace(store.finish_cell(folder, "done"), release="0.11.0"))
+    assert [job.state for job in runner.plan(runs, [trained, tested])] == ["done", "done"]
