@@ -175,7 +175,7 @@ def test_ddp_keeps_buckets_and_a_float32_reference():
 
 
 def test_plan_refuses_offload_with_trl():
-    with pytest.raises(ConfigError, match="`backend=trl` cannot follow `offload`.*backend=pz"):
+    with pytest.raises(ConfigError, match=r"`backend=trl` cannot follow `offload`.*backend=pz"):
         check_plan(plan_on_trl(offload=True))
 
 
