@@ -45,8 +45,8 @@ summaries:
         {table}
 
         Scores are means of three seeds. [The page of `grid`](leaderboards/grid.md) has their intervals, which are wide in Zork I. In the first four games,
-        agents choose among listed commands; UniZero has no language model, and plays only those. A hand rule is a short script, which in ALFWorld
-        re-ranks the initial model's commands.
+        agents choose among listed commands; UniZero has no language model, and plays only those. A hand rule is a short script that does not learn.
+        ALFWorld's asks the initial model, but prefers commands with the task's words, and avoids repeats.
 
         The initial models have about a million weights. Except in Zork I, they first imitated a scripted player: in the last three games a weak one,
         to leave room for RL.
@@ -58,7 +58,7 @@ summaries:
       zh: |
         {table}
 
-        分数是三个随机种子的均值。置信区间见 [`grid` 的页面](leaderboards/grid.md)，在 Zork I 中区间很宽。在前四个游戏中，智能体从列出的命令中选择；UniZero 没有语言模型，只能玩这四个。手写规则是简短的脚本，在 ALFWorld 中它对初始模型的命令重新排序。
+        分数是三个随机种子的均值。置信区间见 [`grid` 的页面](leaderboards/grid.md)，在 Zork I 中区间很宽。在前四个游戏中，智能体从列出的命令中选择；UniZero 没有语言模型，只能玩这四个。手写规则是不做学习的简短脚本。ALFWorld 的规则会询问初始模型，但偏好含有任务用词的命令，并避免重复。
 
         初始模型约有一百万个参数。除 Zork I 外，它们都先模仿过脚本玩家；后三个游戏的脚本玩家较弱，以便给 RL 留出提升空间。
 
