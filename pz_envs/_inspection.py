@@ -18,7 +18,7 @@ from pz_envs._layers import list_wrappers
 from pz_envs._purpose import Request
 from pz_envs._records.splits import warn_once
 from pz_envs._wrapped import as_text_env
-from pz_envs.errors import ConfigError
+from pz_envs.errors import PzError
 from pz_envs.families import EnvRow
 from pz_envs.textenv import TextEnv
 
@@ -80,12 +80,14 @@ def warn_of_short_limit(env_id: str, kwargs: Mapping[str, Any], turns: int) -> N
 
 
 def _count_turns(env_id: str, kwargs: Mapping[str, Any]) -> int:
-    """Return the turns that a family's game calls for with these arguments; 0: its default."""
-    with contextlib.suppress(ConfigError, TypeError):  # making the game reports a wrong argument
+    """Return the turns that one of pz's games calls for with these arguments; 0: its default."""
+    if not (kwargs and env_id.startswith("pz/")):
+        return 0
+    with contextlib.suppress(PzError, TypeError, ValueError):  # making the game reports the cause
         row = catalog.find(env_id)
-        count = catalog.find_family(row.family).count_turns
+        count = getattr(catalog._factory(row), "_count_turns", None)
         if count is not None and (turns := count({**row.kwargs, **kwargs})) > row.max_turns:
-            return turns
+            return int(turns)
     return 0
 
 

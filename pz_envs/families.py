@@ -198,8 +198,6 @@ class Family:
     has_rooms: its games are text adventures, whose texts say which room the player is in.
     stop_command: a command that leaves its games as they are and takes none of their turns.
     lists_commands: False if its games never list their admissible commands.
-    count_turns: returns the turn limit that these arguments call for. Where it is above a row's
-        ``max_turns``, an evaluation with that default warns.
     """
 
     name: str
@@ -226,4 +224,3 @@ class Family:
     _missing_download: Callable[[Kwargs], Download | None] | None = None
     # Arguments that only choose among files, so that the files' hashes stand for them in an id.
     _file_arguments: tuple[str, ...] = ()
-    count_turns: Callable[[Kwargs], int] | None = None

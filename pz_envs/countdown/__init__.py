@@ -81,7 +81,6 @@ FAMILY = Family(
     position=1,
     turns="Attempts",
     lists_commands=False,
-    count_turns=lambda kwargs: kwargs.get("tries", 1),
     rows=(
         EnvRow(
             id="pz/Countdown-v0",

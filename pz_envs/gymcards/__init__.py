@@ -14,7 +14,6 @@ FAMILY = Family(
         "the hand is won (Blackjack)."
     ),
     position=7,
-    count_turns=lambda kwargs: 2 * kwargs.get("max_position", 0),  # as in RL4VLM's NumberLine
     # Where luck decides, the expert's score is the least that it ends with.
     rows=(
         EnvRow(

@@ -38,6 +38,11 @@ class NumberLineEnv(GymCardsEnv):
 
     fully_observed = True
 
+    @staticmethod
+    def _count_turns(kwargs: Mapping[str, Any]) -> int:
+        """Return the turn limit that these arguments call for."""
+        return 2 * int(kwargs.get("max_position", 5))
+
     def __init__(
         self,
         *,

@@ -102,7 +102,6 @@ FAMILY = Family(
         "An answer is equal to the gold answer: as text, as an exact number, or by math-verify."
     ),
     position=8,
-    count_turns=lambda kwargs: kwargs.get("tries", 1),
     turns="Attempts",
     lists_commands=False,
     module="math_verify",

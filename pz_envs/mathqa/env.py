@@ -68,6 +68,11 @@ class MathEnv(TextEnv):
     reply_tag: ClassVar[str] = "answer"
     can_snapshot: ClassVar[bool] = True
 
+    @staticmethod
+    def _count_turns(kwargs: Mapping[str, Any]) -> int:
+        """Return the turn limit that these arguments call for."""
+        return int(kwargs.get("tries", 1))
+
     def __init__(
         self,
         *,

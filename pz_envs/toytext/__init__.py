@@ -8,7 +8,6 @@ FAMILY = Family(
     score="1 at the goal, else 0.",
     success="The player reaches the goal.",
     position=22,
-    count_turns=lambda kwargs: 30 * kwargs.get("size", 4) // 4,
     rows=(
         EnvRow(
             id="pz/FrozenLake-v0",

@@ -45,6 +45,11 @@ class FrozenLakeEnv(TextEnv):
     fully_observed: ClassVar[bool] = True
     _reset_options = ("expert",)
 
+    @staticmethod
+    def _count_turns(kwargs: Mapping[str, Any]) -> int:
+        """Return the turn limit that these arguments call for."""
+        return 30 * int(kwargs.get("size", 4)) // 4
+
     def __init__(
         self,
         size: int = 4,

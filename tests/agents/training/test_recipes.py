@@ -32,7 +32,7 @@ RL = ("grpo", "opmd", "raft", "r3l")
 SIZES = ("0.5B", "1.5B", "7B")
 
 BUDGET = ("steps", "groups_per_step")
-DEPARTURES = {"verdict_episodes", "options.fill_groups", "options.retry_losses"}
+DEPARTURES = {"verdict_episodes", "as_run", "options.fill_groups", "options.retry_losses"}
 OUTSIDE_THE_STUDY = {"template", "warmup_updates", "env_kwargs.admissible_mode", *BUDGET}
 OUTSIDE_THE_STUDY |= {"return_to_states", "env_kwargs.fixed_seed"}
 
