@@ -35,6 +35,7 @@ from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.policy import MicroBatch, PolicyUpdater, StepRows, at_mask
 from pz_agents.learner.sharding import Shards
 from pz_agents.learner.state import trained_weights
+from pz_agents.learner.uniform_kl import UniformDivergences
 from pz_agents.models._cpu import rounding_gap
 from pz_agents.models.weights.adapters import without_adapter
 from pz_agents.training.settings import TrainSettings
@@ -172,17 +173,22 @@ class TrlUpdater(RunUpdater):
                 return pad(output.log_probs, (1, 0)), entropies[mask[:, 1:]], None
             columns = batch.predicting.any(0).nonzero()[:, 0]
             logits = model(input_ids=ids, logits_to_keep=columns, use_cache=False).logits
+        head, logits = torch.nn.Identity(), logits[batch.predicting[:, columns]]
         log_probs, entropies = pick_in_chunks(
             self.module,
-            torch.nn.Identity(),
-            logits[batch.predicting[:, columns]],
+            head,
+            logits,
             ids[mask],
             self.settings.temperature,
             is_trained and self._entropy_gradient,
             batch.allowed,
             batch.token_masks,
         )
-        return at_mask(log_probs, mask), entropies, None
+        if not (is_trained and self.settings.uniform_kl):
+            return at_mask(log_probs, mask), entropies, None
+        divergences = UniformDivergences(batch.rows, mask, self.settings.temperature)
+        divergences.add_tokens(self.module, head, logits, mask.nonzero().cpu().numpy())
+        return at_mask(log_probs, mask), entropies, divergences.values
 
     @torch.no_grad()
     def _reference_log_probs(self, batch: MicroBatch) -> Tensor:

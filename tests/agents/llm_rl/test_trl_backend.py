@@ -55,6 +55,7 @@ def distance(policy, other):
         ({"algorithm": "distill", "options": {"teacher_model": "tiny"}}, "teacher"),
         ({"max_staleness": 1}, "`max_staleness`"),
         ({"offload": True}, "`offload`"),
+        ({"optimizer": "muon"}, "`optimizer`"),
         ({"engines": 2}, "`engines` without `colocate_all`"),
         ({"workers": 3, "learner_ranks": 2}, "`workers`"),
         ({"resources": {"worker": {"cpus": 2}}}, "`resources.worker`"),
@@ -118,6 +119,19 @@ def test_run_has_the_metrics_weights_and_verdict_of_pzs(tmp_path):
             assert other[name] == pytest.approx(line[name], rel=1e-2, abs=1e-4), name
     assert weights(policies["pz"]).keys() == weights(policies["trl"]).keys()
     assert policies["trl"].verdict.metrics() == policies["pz"].verdict.metrics()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("choose", [True, "whole"])
+def test_fresh_recipe_learns_as_pzs(tmp_path, choose):
+    recipe = {"env": "pz/NumberLine-v0", "model": "recipe:fresh", "choose": choose, "steps": 2}
+    recipe |= {"uniform_kl": 1.0, "options": {"scale": "none"}, "max_new_tokens": 32}
+    for name in ("pz", "trl"):
+        train(tmp_path / name, backend=name, verdict_episodes=0, **recipe)
+    ours, theirs = (read_metrics(tmp_path / name / "metrics.jsonl")[-1] for name in ("pz", "trl"))
+    assert ours["uniform_kl"] > 0
+    for name in ("uniform_kl", "loss", "grad_norm"):
+        assert theirs[name] == pytest.approx(ours[name], rel=1e-2), name
 
 
 @pytest.mark.slow
