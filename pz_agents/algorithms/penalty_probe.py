@@ -28,6 +28,9 @@ def ignores_penalty(
     ``state``. None: the step has no such group, or the rule refuses it.
     """
     finished = [item for item in episodes if item.status == "ok" and item.steps]
+    if not finished:  # RAFT's program rejects every lost episode
+        rejected = (item for item in episodes if item.status == "rejected" and item.steps)
+        finished = [replace(item, status="ok") for item in rejected]
     group = [item for item in finished if item.group_id == finished[0].group_id]
     if sum(len(item.steps) for item in group) < 2:
         return None

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents._legacy.checkpoints import upgrade_updater_state
-from pz_agents.algorithms import imitates, learns_from_rewards
+from pz_agents.algorithms import ALGORITHMS, imitates, learns_from_rewards
 from pz_agents.algorithms.context import CreditContext, assign_credit
 from pz_agents.algorithms.penalty_probe import ignores_penalty
 from pz_agents.algorithms.rows import note_stale
@@ -335,7 +335,7 @@ class LanguageModelTrainer(Trainer):
             is_ignored = ignores_penalty(algorithm, options, self._episodes, step, state)
         if is_ignored is not None:
             self._penalty_metrics = {"ignores_penalty": float(is_ignored)}
-        if is_ignored:
+        if is_ignored and self.settings.algorithm not in ALGORITHMS:  # named before the start
             _logger.warning(
                 "the credit rule ignores `malformed_penalty`. To get it, begin a rule that reads "
                 "only rewards with `trajectories = split_turns(trajectories)`; other rules have "

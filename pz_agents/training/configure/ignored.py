@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import ALGORITHMS, load_trainer
 from pz_agents.methods import TEXT_PRIORZERO, TRAINER_PLACES, method_name
 from pz_agents.training.configure.origins import flatten_settings
 from pz_agents.training.settings import RunSettings, TrainSettings
@@ -22,6 +22,9 @@ _INSTEAD = {
     "slots": "Set `concurrency`",
 }
 """What works in place of a setting that a method lacks, if it has the settings that are named."""
+
+_WHOLE_EPISODES = ("raft", "r3l", "sft", "distill")
+"""The files in ``algorithms/`` whose credit rules never compare turns."""
 
 
 def explain_foreign_key(kind: type[RunSettings], key: str, values: Mapping[str, Any]) -> str:
@@ -67,6 +70,10 @@ def _find_reasons(values: Mapping[str, Any]) -> dict[str, str]:
         reasons["replay_keeps_group_size"] = "without `return_to_states`"
     if not (values.get("reward_function") or values.get("reward_model")):
         reasons["env_reward"] = "without a `reward_function` or a `reward_model`"
+    module = ALGORITHMS.get(values["algorithm"], "").partition(":")[0]
+    if module.rpartition(".")[2] in _WHOLE_EPISODES:
+        names = ("advantages_over", "malformed_penalty")
+        reasons |= dict.fromkeys(names, "as it compares no turns; take grpo or gigpo")
     if values.get("root_policy") != "":  # it has no MCTS, or a user's root may read anything
         return reasons
     mode, noise = values["root"]["mode"], ("temperature", "root.noise_alpha")

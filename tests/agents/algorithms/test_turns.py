@@ -6,12 +6,14 @@ import numpy as np
 import pytest
 
 from pz_agents import train
-from pz_agents.algorithms import Credit, grpo, load_algorithm
+from pz_agents.algorithms import ALGORITHMS, Credit, grpo, load_algorithm
 from pz_agents.algorithms.credit import group_advantages
 from pz_agents.algorithms.penalty_probe import ignores_penalty
 from pz_agents.algorithms.rows import rewards_of, rows_of, rows_with
 from pz_agents.algorithms.turns import note_settings, split_turns, turn_returns, turn_scores
 from pz_agents.learner.policy import split_by_turns
+from pz_agents.training.configure.ignored import list_ignored
+from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Sample, Step, Trajectory
@@ -64,6 +66,20 @@ def test_split_turns_gives_a_rule_grpos_advantages(rule):
 def test_built_in_rule_learns_from_the_penalty(name):
     algorithm, group = load_algorithm(name), [make_episode(key, "...") for key in "ab"]
     assert ignores_penalty(algorithm, algorithm.defaults, group, 1, None) is False
+
+
+@pytest.mark.parametrize("name", sorted(ALGORITHMS.keys() - {"distill"}))
+def test_ignored_penalty_is_named(name):
+    algorithm, group = load_algorithm(name), [make_episode(key, "...") for key in "ab"]
+    ignores = ignores_penalty(algorithm, algorithm.defaults, group, 1, None)
+    lines = list_ignored(build_settings({"algorithm": name, **RUN, **NOTED}, "test"))
+    assert {line.split("`")[1] for line in lines} == (set(NOTED) if ignores else set())
+
+
+def test_probe_takes_rejected_episodes():
+    raft = load_algorithm("raft")
+    group = [replace(make_episode(key, "..."), status="rejected") for key in "ab"]
+    assert ignores_penalty(raft, raft.defaults, group, 1, None) is True
 
 
 @pytest.mark.parametrize(("rule", "ignores"), [(by_rewards, True), (by_split_rewards, False)])
