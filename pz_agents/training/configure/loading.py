@@ -20,12 +20,13 @@ from pz_agents.algorithms import TRAINERS, Algorithm, find_trainer, load_algorit
 from pz_agents.config import has_place, merge_settings, nest_model, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer, trainer_name
 from pz_agents.models import merge_adapter
-from pz_agents.models.files.folders import holds_model
+from pz_agents.models.files.folders import holds_model, is_adapter
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.prompting.conversation import NATIVE
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training.configure.advised_command import advise_command
 from pz_agents.training.configure.auto import choose_automatically, choose_native_limit
+from pz_agents.training.configure.default_rate import count_parameters
 from pz_agents.training.configure.gpu_fit import fit_memory, spread_over_gpus
 from pz_agents.training.configure.inheritance import PLAY_RECORD, inherit_play, warn_of_other_play
 from pz_agents.training.configure.origins import (
@@ -63,6 +64,7 @@ from pz_agents.training.settings import (
     parse_merged,
 )
 from pz_envs._fetching import fetch_if_free
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
 _logger = logging.getLogger(__name__)
@@ -178,6 +180,11 @@ def build_settings(
             raise
         recommended += [Source(why, subtract_settings(values, known)) for why, values in choices]
     settings = merge()
+    if from_run is not None and (model := _find_adapters_model(from_run, settings)):
+        own = merge_settings(own, {"language": {"model": model}})
+        return build_settings(
+            own, source, from_run=from_run, folder=folder, record=record, resume=resume
+        )
     if isinstance(settings, TrainSettings):
         presets = [*recommended, *named]
         settings = _fit_to_model(settings, merge, given, presets, record, has_rules=has_rules)
@@ -468,3 +475,27 @@ def _read_start(run: Path, given: Mapping[str, Any]) -> tuple[Source, Source]:
     weights: dict[str, Any] = {}
     set_nested(weights, place, str(merge_adapter(policy)))
     return Source(_FROM, inherited), Source(_FROM, weights)
+
+
+def _find_adapters_model(run: Path, settings: RunSettings) -> str | None:
+    """Return the model for the adapter of PriorZero's ``run``, where a preset's cannot take it.
+
+    Whole weights replace a preset's model anyway. Where ``run`` has no weights, this only warns.
+    """
+    before, language = (getattr(item, "language", None) for item in (read_settings(run), settings))
+    if not (before and language) or settings.origin_of("language", "model").kind == "user":
+        return None
+    trained = run.resolve() / "policy/language"
+    if not trained.is_dir() and before.model != language.model:
+        warn_once(
+            f"{run} had the language model {before.model}, and this run takes {language.model}. "
+            f"To keep it: --set language.model={before.model}"
+        )
+    if not is_adapter(trained):
+        return None
+    size = count_parameters(str(trained))
+    if count_parameters(language.model) in (0, size):
+        return None
+    # A run that itself began with another's weights does not name them as its model.
+    is_base = count_parameters(before.model) == size
+    return str(before.model if is_base else merge_adapter(trained))
