@@ -105,7 +105,8 @@ def evaluate(
     from pz_agents.models.throttle import limit_concurrency
     from pz_agents.rollout.overlap import choose_concurrency, plays_one_at_a_time
     from pz_agents.sdk.changes import describe_change, watch_changes
-    from pz_envs.catalog import find
+    from pz_agents.sdk.loading import is_run
+    from pz_envs.catalog import count_tasks, find
     from pz_envs.errors import ConfigError
 
     if env is not None and data is not None:
@@ -119,6 +120,12 @@ def evaluate(
             err=True,
         )
     policy = _find_policy(agent, model, kwargs, is_on_file=data is not None)
+    if env is None and data is None and policy.record.files and is_run(agent):
+        if env_kwargs or seed is not None or max_turns or concurrency:
+            raise ConfigError("--env-set, --seed, --max-turns and --concurrency need --data here")
+        with _meter(max_usd, prices or ()):
+            _play_runs_rows(agent, episodes, kwargs, as_json)
+        return
     if episodes == "all":
         policy = replace(policy, record=policy.record.with_finite_tasks())
     if data is not None:
@@ -139,6 +146,9 @@ def evaluate(
         if planned.chats is not None:
             _measure_loss(policy.name or model, planned.chats, count or len(planned.chats), as_json)
             return
+        is_runs_file = bool(policy.run) and policy.record.has_file(data)
+        if count and is_runs_file and count != count_tasks(row.id, **evaluation.env_kwargs):
+            say(_describe_other_rows(policy, count), err=True)
     elif (note := describe_split(row.id, evaluation.env_kwargs)) is not None:
         say(note.text, err=True)
     for line in _describe_play(policy, evaluation, {*kwargs, *env_kwargs, *given}):
@@ -181,6 +191,31 @@ def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: 
         return read_policy(trainer, model)
     policy = read_policy(agent, model if agent not in TRAINERS and needs_model(agent) else None)
     return drop_foreign_tools(policy, kwargs)
+
+
+def _play_runs_rows(run: str, episodes: str | None, kwargs: dict[str, Any], as_json: bool) -> None:
+    """Report what ``pz_agents.evaluate`` gives for a run that was trained on files."""
+    from pz_agents.evaluation import runs
+
+    with interruptible():
+        count = None if episodes is None else _read_count(episodes)
+        result = runs.evaluate(run, "all" if episodes == "all" else count, agent_kwargs=kwargs)
+    _report(result.episodes, run, as_json)
+    if any(episode.status == "failed" for episode in result.episodes):
+        raise typer.Exit(1)
+
+
+def _describe_other_rows(policy: Policy, count: int) -> str:
+    """Return that a part of a run's file is not the part that the run was evaluated on."""
+    from pz_agents.sdk.loading import BUILT_IN
+
+    command = f"pz-agents eval --agent {shlex.quote(policy.name)} -n {count}"
+    if policy.run.get("agent", "zeroshot") not in BUILT_IN:
+        command = f"pz_agents.evaluate({policy.name!r}, {count}, agent={policy.run['agent']!r})"
+    return (
+        "With --data, -n takes the rows that a table takes, and not those of the run's "
+        f"evaluations. For those: {command}"
+    )
 
 
 def _describe_play(policy: Policy, evaluation: Evaluation, given: Set[str]) -> Iterator[str]:

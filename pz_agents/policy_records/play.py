@@ -141,6 +141,10 @@ class PlayRecord(Settings):
         limits = {env: EnvPlay(max_turns=play.max_turns) for env, play in self.environments.items()}
         return self.model_copy(update={"environments": limits})
 
+    def has_file(self, path: str) -> bool:
+        """Return whether ``path`` is one of ``files``."""
+        return any(self._is_same_file(name, path) for name in self.files)
+
     def file_kwargs(self, path: str) -> dict[str, Any]:
         """Return the arguments of ``Questions`` that the record decides for the file ``path``."""
         named = (kwargs for name, kwargs in self.files.items() if self._is_same_file(name, path))

@@ -10,6 +10,7 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from pz_agents.cli import app
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.data.env import _QuestionEnv
 from pz_agents.data.imitation import recite_row
 from pz_agents.data.mixture import ORDERED, run_mixture
 from pz_agents.llm_rl.checks import check
@@ -182,3 +183,20 @@ def test_a_changed_file_is_read_again_by_the_next_run_and_not_by_this_one(tmp_pa
     write_chats(tmp_path, [["Say it.", "second"]])
     assert running.play(2)[0].steps[0].action == "first"
     assert Player(settings, running.policy).play(1)[0].steps[0].action == "second"
+
+
+def test_eval_of_a_run_plays_its_own_rows(pz, tmp_path, monkeypatch):
+    rows = "".join(f"Add {n} and 1.,{n + 1}\n" for n in range(90))
+    (tmp_path / "qa.csv").write_text(f"question,answer\n{rows}")
+    asked, ask = [], _QuestionEnv._ask
+    monkeypatch.setattr(
+        _QuestionEnv, "_ask", lambda env, row, name: asked.append(name) or ask(env, row, name)
+    )
+    sizes = "--steps 1 --set eval_episodes=2 --set verdict_episodes=0"
+    pz(f"train --data qa.csv --model tiny --preset smoke {sizes} --out run")
+    own = set(asked[-2:])
+    asked.clear()
+    assert json.loads(pz("eval --agent run -n 2 --json").out)["episodes"] == 2
+    assert set(asked) == own
+    assert "pz-agents eval --agent run -n 2" in pz("eval --agent run --data qa.csv -n 2").err
+    assert "For those" not in pz("eval --agent run --data qa.csv").err
