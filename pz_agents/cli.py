@@ -407,6 +407,9 @@ def plan(
     check_limit(chosen, max_usd, prices or ())
     for line in list_ignored(chosen):
         say(line, err=True)
+    has_memory_plan = find_workload(chosen) is not None
+    if not has_memory_plan:  # any other run is refused below its plan
+        check_start(chosen, here=False)
     prompts = None
     if rehearse or tokenizer or cpus:
         from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals
@@ -420,7 +423,7 @@ def plan(
         if not rehearsal.has_plan:
             return
         prompts = rehearsal.most_tokens
-    if find_workload(chosen) is None:
+    if not has_memory_plan:
         raise ConfigError(
             f"this run of {chosen.algorithm} has no memory plan, as it trains no local language "
             "model. To estimate its time and an API model's cost: pz-bench plan --help"

@@ -37,7 +37,7 @@ from pz_agents.rollout.evaluate import evaluate, summarize
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.runtime import open_runtime
 from pz_agents.sdk.agent_state import seed_global_generators
-from pz_agents.sdk.frozen import FrozenAgent, Learner
+from pz_agents.sdk.frozen import FrozenAgent, Learner, check_takes_model
 from pz_agents.sdk.learning import call_method, read_stats, save_learner
 from pz_agents.sdk.loading import load_object
 from pz_agents.sdk.object_names import name_of
@@ -155,9 +155,11 @@ class LearnTrainer(Trainer):
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
-        """Raise where the environment, the agent or the function `eval_metrics` does not exist."""
+        """Raise where the game, the agent or `eval_metrics` is missing, or the model is unused."""
         catalog.find(settings.env)
         load_object(settings.agent)
+        if settings.model:
+            check_takes_model(settings.agent, settings.model)
         if settings.eval_metrics:
             load_function(settings.eval_metrics)
 

@@ -73,6 +73,7 @@ def check_conflicts(settings: TrainSettings) -> None:
     if settings.backend == "trl":
         check_backend(settings)
     env_row(settings.env)
+    _check_expert(settings)
     _check_agent(settings)
     _check_update(settings)
     check_metric(
@@ -133,6 +134,17 @@ def describe_cut_rows(settings: TrainSettings, model: str, *, plays: bool = True
 def _list_splits(settings: TrainSettings, plays: bool) -> list[Literal["train", "eval"]]:
     splits: list[Literal["train", "eval"]] = ["train"] if plays else []
     return [*splits, "eval"] if settings.eval_episodes else splits
+
+
+def _check_expert(settings: TrainSettings) -> None:
+    """Raise where a run is to imitate an expert, and its game is known to have none."""
+    row = env_row(settings.env)
+    is_one_game = not (settings.datasets or settings.envs)
+    if is_one_game and row.expert is False and imitates(settings.algorithm):
+        raise ConfigError(
+            f"{settings.algorithm} imitates an expert, and {row.name} has none. Take grpo, or "
+            "give recorded chats with --data"
+        )
 
 
 def _check_update(settings: TrainSettings) -> None:

@@ -35,5 +35,5 @@ def check_searchable(env: TextEnv | None, settings: PlannerSettings) -> None:
             f"which {env.family if env else settings.env} is not: snapshots would show the search "
             "hidden cards or dice. Take `search=model`"
         )
-    if settings.memory == "always":
-        raise ConfigError("`search=environment` uses no memory; leave `memory=always` out")
+    if conflict := settings.explain_search_conflict():  # a player may change the run's search
+        raise ConfigError(conflict)

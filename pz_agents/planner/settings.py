@@ -103,6 +103,16 @@ class PlannerSettings(PlaySettings):
         """Whether the search is in the learned model, and is no control."""
         return self.search == "model" or (self.search == "mcts" and self.simulations > 1)
 
+    def explain_refusal(self) -> str | None:
+        """Also refuse a search that conflicts with `memory`."""
+        return super().explain_refusal() or self.explain_search_conflict()
+
+    def explain_search_conflict(self) -> str | None:
+        """Return why `search` cannot go with `memory`; None if it can."""
+        if self.search == "environment" and self.memory == "always":
+            return "`search=environment` uses no memory; leave `memory=always` out"
+        return None
+
     def identity(self) -> dict[str, Any]:
         """Return the settings that weights depend on."""
         values = super().identity() | {"stop_early": self.stop_early}

@@ -37,6 +37,12 @@ _NETWORK_DEPTH, _MAX_NETWORKS = 3, 64
 """Networks are looked for so deep in an agent's attributes, and in containers up to this size."""
 
 
+def check_takes_model(spec: str, model: str) -> None:
+    """Raise a ``WrongAgentError`` if the agent ``spec`` has no parameter for ``model``."""
+    if "model" not in list_parameters(load_object(spec)):
+        raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model} out")
+
+
 class Learner:
     """Makes the agent ``spec`` anew whenever it is to play or to learn.
 
@@ -54,8 +60,8 @@ class Learner:
         self, spec: str, model: LanguageModel | None, kwargs: Mapping[str, Any], seed: int = 0
     ) -> None:
         self._target = load_object(spec)
-        if model is not None and "model" not in list_parameters(self._target):
-            raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model.name} out")
+        if model is not None:
+            check_takes_model(spec, model.name)
         self.model, self.name, self._kwargs = model, spec, kwargs
         self.batched_model: Any = model
         if model is not None and not isinstance(model, _RecordingModel):

@@ -275,10 +275,14 @@ def make_root_policy(settings: LatentSettings) -> RootPolicy:
     """Build the root policy that the settings name."""
     if not settings.root_policy:
         return ImprovedRoot(settings) if settings.improves else RootPolicy(settings)
-    kind = load_object(settings.root_policy)
+    return load_root_class(settings.root_policy)(settings)
+
+
+def load_root_class(name: str) -> type[RootPolicy]:
+    """Return the user's class that the setting `root_policy` names."""
+    kind = load_object(name)
     if not (isinstance(kind, type) and issubclass(kind, RootPolicy)):
         raise ConfigError(
-            f"`root_policy` is {settings.root_policy}, which is no subclass of "
-            "pz_agents.priorzero.RootPolicy"
+            f"`root_policy` is {name}, which is no subclass of pz_agents.priorzero.RootPolicy"
         )
-    return kind(settings)
+    return kind

@@ -21,9 +21,11 @@ from pz_agents.acting.trainer import CollectingTrainer
 from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.types import Trajectory
 from pz_agents.unizero.learner import Alter, LatentLearner
+from pz_agents.unizero.root import load_root_class
 from pz_agents.unizero.schedule import Schedule
 from pz_agents.unizero.settings import LatentSettings
 from pz_agents.unizero.trained_agent import TrainedAgent
+from pz_agents.worldmodel.encoders import READERS, load_encoder_class
 from pz_agents.worldmodel.network import device_names
 from pz_envs.errors import ConfigError
 
@@ -126,8 +128,12 @@ class LatentTrainer(CollectingTrainer):
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
-        """Raise where an environment, the device or the function `eval_metrics` does not exist."""
+        """Raise where an environment, the device or a part from a user's file does not exist."""
         CollectingTrainer.check(settings, plays=plays)
+        if settings.root_policy:
+            load_root_class(settings.root_policy)
+        if settings.reader not in READERS:
+            load_encoder_class(settings.reader)
         # `device_names` starts CUDA, which must wait until a run on Ray knows its own GPU.
         known = ("auto", "cpu", "cuda") if torch.cuda.device_count() else ("auto", "cpu")
         if settings.device not in known and settings.device not in device_names():

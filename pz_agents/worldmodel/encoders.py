@@ -163,6 +163,16 @@ def _random_matrix(rows: int, columns: int) -> Vectors:
     return np.where(is_odd, 1, -1).astype(np.float32)
 
 
+def load_encoder_class(name: str) -> type[Encoder]:
+    """Return the user's class that the setting `reader` names."""
+    kind = load_object(name)
+    if not (isinstance(kind, type) and issubclass(kind, Encoder)):
+        raise ConfigError(
+            f"`reader` is {name}, which is no subclass of pz_agents.worldmodel.texts.Encoder"
+        )
+    return kind
+
+
 def make_encoder(spec: EncoderSpec, device: str) -> Encoder | None:
     """Build the encoder of a run; None where the world model learns its own embeddings.
 
@@ -170,13 +180,7 @@ def make_encoder(spec: EncoderSpec, device: str) -> Encoder | None:
         ConfigError: a width is set without an encoder, or a user's class is no ``Encoder``.
     """
     if spec.reader not in READERS:
-        kind = load_object(spec.reader)
-        if not (isinstance(kind, type) and issubclass(kind, Encoder)):
-            raise ConfigError(
-                f"`reader` is {spec.reader}, which is no subclass of "
-                "pz_agents.worldmodel.texts.Encoder"
-            )
-        return kind()
+        return load_encoder_class(spec.reader)()
     if spec.reader == "hidden":
         return HiddenStateEncoder(spec.hidden_width)
     if spec.reader == "sentences":

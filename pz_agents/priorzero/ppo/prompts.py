@@ -213,7 +213,6 @@ class _TranscriptAnswerPrior(TranscriptPrior):
 
     def __init__(self, model: LanguageModel, settings: PromptSettings) -> None:
         super().__init__(model, settings.guide)
-        _refuse_template(settings)
         self.reply_tokens = min(settings.max_new_tokens, _COMMAND_TOKENS)
         self._room = min(settings.prompt_max_len, model.max_context - self.reply_tokens)
 
@@ -242,7 +241,6 @@ class _OwnAnswerPrior(OwnPromptPrior):
 
     def __init__(self, model: LanguageModel, settings: PromptSettings) -> None:
         super().__init__(model, settings.guide)
-        _refuse_template(settings)
         self.reply_tokens = settings.max_new_tokens
 
     def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
@@ -267,14 +265,6 @@ def _as_choices(prior: LanguagePrior, replies: Sequence[str]) -> Choices:
     if not getattr(prior.model, "can_choose", False):
         return ()
     return tuple(tuple(ids.tolist()) for ids in prior.candidates(replies))
-
-
-def _refuse_template(settings: PromptSettings) -> None:
-    if settings.prompt_template:
-        raise ConfigError(
-            f"language.kind is {settings.guide.kind}, which has its own prompt. Leave "
-            "prompt_template out, or set language.kind=score"
-        )
 
 
 def make_answer_prior(

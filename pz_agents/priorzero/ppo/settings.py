@@ -77,6 +77,15 @@ class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
             return super().prior(model)
         return make_answer_prior(model, self)
 
+    def explain_refusal(self) -> str | None:
+        """Also refuse a `prompt_template` that the prior would not read."""
+        if self.prompt_template and self.guide.kind != "score":
+            return (
+                f"language.kind is {self.guide.kind}, which has its own prompt. Leave "
+                "prompt_template out, or set language.kind=score"
+            )
+        return super().explain_refusal()
+
     def workload(self) -> Workload | None:
         """Return what the memory plan counts."""
         load = super().workload()

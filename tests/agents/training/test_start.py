@@ -48,6 +48,39 @@ def test_matrix_refuses_what_train_does(algorithm, given, words):
     assert words in explain_refusal(spec)
 
 
+@pytest.mark.parametrize("flags", [[], ["--rehearse"]])
+def test_plan_refuses_a_search_without_a_list(flags):
+    words = ["plan", "--algorithm", "unizero", "--env", "pz/Countdown-v0", *flags]
+    assert "lists none" in str(CliRunner().invoke(app, words).exception)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "given", "words"),
+    [
+        ("planner", {"search": "environment", "memory": "always"}, "uses no memory"),
+        ("priorzero-ppo", {"prompt_template": "a.j2", "language": {"kind": "own"}}, "own prompt"),
+        ("sft", {"env": "pz/2048-v0"}, "has none"),
+    ],
+)
+def test_conflict_is_known_on_any_machine(algorithm, given, words):
+    with pytest.raises(ConfigError, match=words):
+        check_start(build(algorithm, **given), here=False)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "given", "words"),
+    [
+        ("unizero", {"root_policy": "collections:Counter"}, "no subclass"),
+        ("unizero", {"reader": "collections:Counter"}, "no subclass"),
+        ("priorzero", {"targets": "visit", "wm_llm_ratio": 0.5}, "take policy"),
+        ("learn", {"agent": "random", "model": "tiny"}, "takes no `model`"),
+    ],
+)
+def test_wrong_part_is_known_before_it_is_built(algorithm, given, words):
+    with pytest.raises(ConfigError, match=words):
+        check_start(build(algorithm, **given))
+
+
 class OwnPrompt(ZeroShot):
     def __init__(self, model, prompt="", **options):
         super().__init__(model, **options)
