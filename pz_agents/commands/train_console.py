@@ -1,4 +1,4 @@
-"""What ``pz-agents train`` shows: a line a step, progress within a step, and the verdict."""
+"""What ``pz-agents train`` shows: lines of steps, progress within a step, and the verdict."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from rich.text import Text
 
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
+from pz_agents.commands.step_changes import StepChanges
 from pz_agents.commands.waiting import log_above
 from pz_agents.config.differences import spell_setting
 from pz_agents.methods import LEARN, method_name
@@ -39,6 +40,9 @@ from pz_envs._terminal import printable
 PIPED_SECONDS = 20.0
 """In a pipe, a status line comes after so long without any line."""
 
+_STEP_SECONDS = 15.0
+"""After so long without a step's line, a step gets one although nothing has changed."""
+
 _TERMINAL_SECONDS = 2.0
 _BAR_WIDTH = 10
 _COMPARED_EPISODES = 50
@@ -47,7 +51,7 @@ _IDLE_STEPS = 4
 
 
 class StepConsole:
-    """Shows a run on standard error: a line for each step, and in a terminal a bar below them.
+    """Shows a run on standard error: lines of steps, and in a terminal a bar below them.
 
     A terminal also gets sample episodes, if the run in ``folder`` keeps any.
     """
@@ -67,7 +71,8 @@ class StepConsole:
         )
         method = method_name(settings.resolved())
         self._task = self._bar.add_task(method, total=settings.steps, line="")
-        self._shown = time.monotonic()
+        self._shown = self._step_shown = time.monotonic()
+        self._changes = StepChanges()
         self._idle_steps = 0
         self._step_line = ""
 
@@ -86,18 +91,17 @@ class StepConsole:
 
     def show_step(self, step: int, total: int, metrics: Mapping[str, float]) -> None:
         """Show the metrics of a step that has ended."""
-        line = step_line(metrics, imitates=imitates(self._settings.algorithm))
         is_evaluated = any(name.startswith(("eval_", "evaluator_step/")) for name in metrics)
-        if is_evaluated:
-            kind = "episodes" if metrics.get("eval_trained_tasks") else "held-out"
-            line += f" ({self._settings.eval_episodes} {kind})"
-        if "usd" in metrics:
-            line += f" | ${metrics['usd']:,.4f} so far"
-        epoch = epoch_text(metrics, step, total)
-        self._step_line = epoch + line
-        line += describe_time_left()
+        epoch, time_left = epoch_text(metrics, step, total), describe_time_left()
+        self._step_line = epoch + self._describe(metrics, is_evaluated)
         self._bar.live.transient = False
-        self._bar.update(self._task, completed=step, line=epoch + line, refresh=True)
+        self._bar.update(self._task, completed=step, line=self._step_line + time_left, refresh=True)
+        is_late = time.monotonic() - self._step_shown >= _STEP_SECONDS
+        is_due = is_evaluated or is_late or step == total
+        if (changed := self._changes.select(step, metrics, is_due=is_due)) is None:
+            return
+        self._step_shown = time.monotonic()
+        line = self._describe(changed, is_evaluated) + time_left
         is_idle = metrics.get("usable_groups") == 0 and not metrics.get("rows")
         idle = self._idle_steps = self._idle_steps + 1 if is_idle else 0
         if idle <= _IDLE_STEPS:
@@ -116,6 +120,15 @@ class StepConsole:
                 self._bar.update(self._task, line=line)
         elif silence >= PIPED_SECONDS:
             self._print(line)
+
+    def _describe(self, metrics: Mapping[str, float], is_evaluated: bool) -> str:
+        line = step_line(metrics, imitates=imitates(self._settings.algorithm))
+        if is_evaluated:
+            kind = "episodes" if metrics.get("eval_trained_tasks") else "held-out"
+            line += f" ({self._settings.eval_episodes} {kind})"
+        if "usd" in metrics:
+            line += f" | ${metrics['usd']:,.4f} so far"
+        return line
 
     def _show_sample(self, step: int) -> None:
         """Print the replies of the best episode that ``rollouts.jsonl`` has of this step."""

@@ -222,3 +222,38 @@ def test_run_that_may_converge_shows_its_pace(now):
     assert run.describe_time_left() == " | 7 s a step"
     with run.phase(progress.PLAYING, 2, 4):
         assert "min left" not in run.describe()
+
+
+def print_steps(steps, capsys, monkeypatch, seconds=1e9):
+    monkeypatch.setattr("pz_agents.commands.train_console._STEP_SECONDS", seconds)
+    console = StepConsole(settings_of({"env": LINE, "steps": len(steps)}))
+    for step, metrics in enumerate(steps, start=1):
+        console.show_step(step, len(steps), metrics)
+    return capsys.readouterr().err.splitlines()
+
+
+def test_warm_start_run_prints_what_changed(capsys, monkeypatch):
+    warm = {"success": 0.1, "warm_start/learning": 1.0}
+    search = {"success": 0.5, "train/memory": 1.0}
+    wins = {"search_lead": 0.1, "search_success": 0.2, "warm_start_success": 0.1}
+    validated = search | {f"validation/{name}": value for name, value in wins.items()}
+    steps = [warm, warm, warm | {"success": 0.5}, search, validated, *[search] * 16]
+    steps += [search | {"failed_episodes": 2.0}] * 3
+    assert print_steps(steps, capsys, monkeypatch) == [
+        "step 1/24 | success 0.100 (warm start)",
+        "step 3/24 | success 0.500 (warm start)",
+        "step 4/24 | success 0.500 (with memory)",
+        "step 10/24 | success 0.500 | validation: search wins 20%, warm start 10%",
+        "step 20/24 | success 0.500",
+        "step 22/24 | success 0.500 failed episodes 2",
+        "step 24/24 | success 0.500 failed episodes 2",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("metrics", "seconds"),
+    [({}, 1e9), ({"train/memory": 0.0}, 0.0), ({"train/memory": 0.0, "eval_success": 1.0}, 1e9)],
+    ids=["other method", "slow", "evaluated"],
+)
+def test_unchanged_step_keeps_its_line(metrics, seconds, capsys, monkeypatch):
+    assert len(print_steps([{"success": 0.5} | metrics] * 5, capsys, monkeypatch, seconds)) == 5
