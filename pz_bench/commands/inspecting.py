@@ -199,7 +199,7 @@ def view(
     elif as_json:
         typer.echo("\n".join(map(page.to_json, cells)))
     else:
-        for part in viewing.render(shown, full=full, training=training):
+        for part in viewing.render(shown, full=full, training=training, failed=failed):
             open_console().print(part)
         if folders[0] and not (shown[0].is_episode or training):
             write_atomic(folders[0] / replay.PAGE, page.to_html(groups, replay=True))

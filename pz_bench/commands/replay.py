@@ -44,7 +44,7 @@ def find_run(runs: Path, reference: str) -> Path | None:
         return None
     if os.sep not in name:
         with contextlib.suppress(ConfigError):
-            find_side(runs, name)
+            find_side(runs, name, by_method=False)
             return None
     return Path(name).expanduser()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fnmatch
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -34,8 +35,10 @@ class Side(NamedTuple):
     cells: list[CellResult]
 
 
-def find_side(runs: Path, name: str, suite: str | None = None) -> Side:
+def find_side(runs: Path, name: str, suite: str | None = None, *, by_method: bool = True) -> Side:
     """Return what ``name`` means in a suite, or in the whole store.
+
+    With ``by_method``, a name that means nothing else may be the beginning of a row's method.
 
     Raises:
         ConfigError: it means no row and no cell, or several.
@@ -64,7 +67,9 @@ def find_side(runs: Path, name: str, suite: str | None = None) -> Side:
         cells = (labelled(store.read_cell(folders[cell_id])) for cell_id in ids)
         current = [cell for cell in cells if cell.id in listed or cell.spec.slot not in slots]
         rows = dict(label_rows(tell_apart(current)))
-    labels = find_named_row(rows, name) or ([] if begin else _find_by_model(rows, name))
+    labels = find_named_row(rows, name)
+    if not (labels or begin):
+        labels = _find_by_model(rows, name) or (_find_by_method(rows, name) if by_method else [])
     if len(labels) > 1:
         raise ConfigError(f"`{name}` is several rows; name one: {'; '.join(labels)}")
     if labels:
@@ -100,6 +105,19 @@ def _find_by_model(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[
 
     plain = [label for label in rows if label.replace(" · ", " ") == name]
     return plain or sorted(label for label, row in rows.items() if any(map(has_model, row)))
+
+
+def _find_by_method(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
+    """Return the labels of the rows whose method is ``name``, with or without what it adds.
+
+    So ``priorzero`` finds ``priorzero + warm start`` and ``priorzero+ppo``.
+    """
+    method = re.compile(rf"{re.escape(name)}($|[ +])")
+    return sorted(
+        label
+        for label, row in rows.items()
+        if label.partition(" · ")[0] == name or any(method.match(cell.spec.method) for cell in row)
+    )
 
 
 def _listed(runs: Path, suite: str | None) -> dict[str, store.SuiteCell]:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from rich.console import RenderableType
+from rich.text import Text
 
 from pz_bench import view
 from pz_bench.commands.sides import find_side
@@ -112,19 +113,26 @@ def _one_episode(groups: Sequence[Group], reference: str, number: str) -> Group:
 
 
 def render(
-    shown: Sequence[Shown], *, full: bool = False, training: bool = False
+    shown: Sequence[Shown], *, full: bool = False, training: bool = False, failed: bool = False
 ) -> Iterator[RenderableType]:
-    """Yield what a terminal shows; of two rows or cells also the tasks that only one solves."""
+    """Yield what a terminal shows.
+
+    Of two rows or cells, that is their results and the tasks that only one solves. Their episodes
+    are listed only with ``full``, or if the ``failed`` ones were asked for.
+    """
     if training:
         yield from (view.training_rollouts(g, full=full) for part in shown for g in part.groups)
         return
     if len(shown) == 2 and all(part.is_episode for part in shown):
         yield view.side_by_side(*(part.groups[0].cells[0] for part in shown), full=full)
         return
+    is_brief = len(shown) == 2 and not (full or failed)
     for part in shown:
         for group in part.groups:
             if part.is_episode:
                 yield view.turn_by_turn(group.cells[0], full=full)
+            elif is_brief:
+                yield view.count_results(group)
             else:
                 yield view.summary(group, full=full)
     if len(shown) == 2:
@@ -132,3 +140,5 @@ def render(
         for group in shown[0].groups:
             if group.column in others:
                 yield view.differences(group, others[group.column], full=full)
+    if is_brief:
+        yield Text("The episodes of both: --full", "dim")

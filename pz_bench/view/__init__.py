@@ -144,6 +144,12 @@ def summary(group: Group, *, full: bool = False) -> RenderableType:
     return Stack(results, table, *more, *tasks, *list_transcripts(group))
 
 
+def count_results(group: Group) -> RenderableType:
+    """Return a group's name, and how its episodes went."""
+    results, *_ = _failures(group, full=False)
+    return Stack(_text(f"{group.row} on {group.column}"), results)
+
+
 def list_transcripts(group: Group) -> list[Text]:
     """Return a line that names the episodes with a transcript, if some have none."""
     if not any(episode.scores_only for cell in group.cells for episode in cell.episodes):

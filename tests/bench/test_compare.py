@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from pz_bench import stats, store
-from pz_bench.cell import cell_id
+from pz_bench.cell import CellSpec, cell_id
 from pz_bench.cli import main
 from pz_bench.commands import adding, compare, status
 from pz_bench.commands.sides import find_side
@@ -255,6 +255,20 @@ def test_add_knows_random_play_by_its_algorithm(make_cell):
     ]
     shown = adding.select_lines(adding.compare_row(cells, "mine"))
     assert [line.against for line in shown] == ["best", "dice"]
+
+
+def test_method_selects_the_row_of_a_run(tmp_path):
+    def add(folder, method):
+        spec = CellSpec(algorithm=folder, run_method=method, env="pz/Countdown-v0")
+        store.create_cell(tmp_path, spec, {"spec": spec.model_dump(mode="json")})
+
+    add("/runs/garden", "priorzero + warm start")
+    assert find_side(tmp_path, "priorzero").label == "priorzero + warm start · garden"
+    with pytest.raises(ConfigError, match="No row"):
+        find_side(tmp_path, "prior")
+    add("/runs/maze", "priorzero + warm start")
+    with pytest.raises(ConfigError, match="several rows"):
+        find_side(tmp_path, "priorzero")
 
 
 def test_model_selects_its_row(tmp_path, make_cell):

@@ -240,6 +240,13 @@ def test_two_rows_list_the_tasks_that_only_one_solves(rows):
     assert [re.findall(r"task-\d", part) for part in (ours, theirs)] == [["task-0"], ["task-2"]]
 
 
+@pytest.mark.parametrize("options", [{}, {"full": True}, {"failed": True}])
+def test_two_rows_list_episodes_only_on_request(rows, options):
+    text = shown_text(rows, "Mine", "Ratio 1:2", **options)
+    assert re.findall(r"Won \d of 8", text) == ["Won 3 of 8", "Won 2 of 8"]
+    assert ("ending" in text) == bool(options)
+
+
 def test_an_episode_of_a_row_needs_one_environment(rows):
     with pytest.raises(ConfigError, match="add --env: Countdown; NumberLine"):
         select(rows, "Mine:0")
