@@ -68,6 +68,12 @@ def test_column_follows_its_run():
     assert (describe_differences(specs), describe_unequal_rows(specs)) == (None, None)
 
 
+def test_untrained_row_plays_as_a_run_of_recommended():
+    trained, untrained = cells(["grpo", "zeroshot"], train={"preset": "recommended"})
+    assert untrained.agent_kwargs["choose"]
+    assert untrained.agent_kwargs == evaluation_of(trained).decoding
+
+
 def test_given_values_stay():
     specs = cells(["grpo", "zeroshot"], max_repeats=2, agent_kwargs={"temperature": 0.5})
     for evaluation in map(evaluation_of, specs):
