@@ -115,6 +115,11 @@ class Comparison:
         """Whether ``row`` is above ``against`` with a corrected p below 0.05."""
         return self.difference > 0 and self.is_tested and self.p_holm < 1 - stats.LEVEL
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether ``row`` is below ``against`` with a corrected p below 0.05."""
+        return self.difference < 0 and self.is_tested and self.p_holm < 1 - stats.LEVEL
+
 
 def comparison_cells(
     comparison: Comparison, title: str = "", *, strong: bool = False

@@ -146,11 +146,17 @@ def test_controls_are_not_counted_as_learners(cell):
 
 
 def test_a_learner_below_random_is_said_also_where_another_is_above(cell):
-    wins = {"zeroshot": 5, "grpo": 22, "raft": 27, "random": 26}
+    wins = {"zeroshot": 5, "grpo": 8, "raft": 27, "random": 26}
     said = " ".join(findings.findings(report.build([cell(*item) for item in wins.items()], "s")))
     assert "in 0 of 2 comparisons" in said
     assert "No trained model is clearly ahead of random play on Countdown" in said
     assert "Below random play: grpo on Countdown." in said
+
+
+def test_below_random_needs_a_clear_difference(cell):
+    board = report.build([cell("grpo", 25), cell("random", 26)], "s")
+    assert board.against_random[0].difference < 0
+    assert "Below random" not in " ".join(findings.findings(board))
 
 
 def test_a_warning_has_its_own_row_seed_and_numbers_and_stays_out_of_latex(cell):

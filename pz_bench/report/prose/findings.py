@@ -274,15 +274,10 @@ def _against_random(board: Leaderboard) -> str:
 
 
 def _below_random(board: Leaderboard) -> str:
-    """Return where a learner scores less than random play."""
-    floors = next((finished(row) for row in board.rows if is_random(row)), {})
-    places = [
-        (row.label, name)
-        for row in board.rows
-        if row.learns and not row.earlier_tasks
-        for name, score in finished(row).items()
-        if name in floors and (score.value or 0.0) < (floors[name].value or 0.0)
-    ]
+    """Return where a learner is clearly behind random play."""
+    learners = [row.label for row in board.rows if row.learns]
+    behind = [pair for pair in _deciding(board, board.against_random) if pair.is_behind]
+    places = [(row, pair.environment) for row in learners for pair in behind if pair.row == row]
     return f"Below random play: {name_places(board, places)}." if places else ""
 
 

@@ -90,14 +90,14 @@ def notes(
 def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: bool = False) -> str:
     """Return the line under a first table: what its marks mean.
 
-    ``for_paper`` leaves out the advice on seeds, and explains the details beside the scores.
+    ``for_paper`` leaves out the advice on seeds.
     """
     if board.standings and board.standings.tables and not for_paper:
         return describe_measure(board.standings)
     has_intervals = not (columns and all(column.shows_deviation for column in columns))
     sentences = [
         *["Intervals are 95 %."] * has_intervals,
-        *marks(board, columns, details=for_paper),
+        *marks(board, columns, details=False),
     ]
     names = {column.name for column in columns}
     if sources := dict.fromkeys(
@@ -134,6 +134,8 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     names = {column.name for column in columns}
     searched = {s.environment for s in shown if s.searched is not None and not s.imagined_steps}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
+    idle_names = [board.short_names[column.name] for column in columns if column.name in idle]
+    idle_games = listed(idle_names, "environments", 2 * MOST_NAMES) if idle else ""
     remarks = (remark for remark in board.warnings if isinstance(remark, OtherDefaults))
     routes = [*dict.fromkeys(board.short_names[s.environment] for s in shown if s.learned_route)]
     route_games = listed(routes, "games") if routes else ""
@@ -163,8 +165,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
         ),
         *((text, details) for text in explain_search(board, columns)),
         (
-            f"The planner does not search in {len(idle)} of {len(searched)} columns; its log says "
-            "why, unless it only needs more training.",
+            f"The planner does not search in {idle_games}: there its critic chooses the commands.",
             bool(idle),
         ),
         (
