@@ -124,3 +124,15 @@ def test_latex_table_has_a_caption_and_no_costs(make_cell):
     assert r"\caption{Main. Success rate on NumberLine, as a mean over 2 seeds.}" in main
     assert r"\caption{Success rate on NumberLine" in whole
     assert ["8 episodes" in table for table in (main, whole, costs)] == [False, False, True]
+
+
+def test_latex_has_a_search_in_its_table_of_costs(make_cell):
+    metrics = {"last": {"collector_iter/searched_mean": 0.84}}
+    cell = replace(make_cell("planner", LINE, [1, 0]), train_metrics=metrics)
+    _, scores, costs = report.to_latex(report.build([cell], "s")).split(r"\begin{table}")
+    assert ["searched" in table.lower() for table in (scores, costs)] == [False, True]
+
+
+def test_caption_does_not_repeat_its_environment(make_cell):
+    board = report.build([make_cell("random", LINE, [1, 0])], "s", title="NumberLine")
+    assert r"\caption{Success rate on NumberLine.}" in report.to_latex(board)

@@ -115,8 +115,11 @@ def _part_sections(board: Leaderboard, *, folded: bool) -> list[Section]:
     ]
 
 
-def details_section(board: Leaderboard) -> Section:
-    """Return a line for each score that has a success rate, a search, retries or a cost."""
+def details_section(board: Leaderboard, columns: Sequence[Environment] | None = None) -> Section:
+    """Return a line for each score that has a success rate, a search, retries or a cost.
+
+    ``columns`` are those of the page's first table by default.
+    """
     with_training = {
         (row.label, name)
         for part in board.parts
@@ -124,8 +127,10 @@ def details_section(board: Leaderboard) -> Section:
         for row in part.rows
         for name in part.columns
     }
+    if columns is None:
+        columns = () if board._has_standing and not with_training else headline_columns(board)
     lines = []
-    for column in () if board._has_standing and not with_training else headline_columns(board):
+    for column in columns:
         for row, score in board.results(column):
             details = ", ".join(_list_details(board, column, score))
             training = _describe_training(score) * ((row.label, column.name) in with_training)
@@ -176,10 +181,10 @@ def standing_sections(board: Leaderboard) -> list[Section]:
     ]
 
 
-def first_table(board: Leaderboard, *, details: bool = False) -> Table:
+def first_table(board: Leaderboard) -> Table:
     """Return the table that opens a page; a wide one has a line for each environment."""
     columns = headline_columns(board)
-    table = headline(board, columns, details=details)
+    table = headline(board, columns, details=False)
     return turn(table) if len(columns) > MOST_COLUMNS else table
 
 

@@ -151,7 +151,7 @@ def _list_tables(board: Leaderboard) -> Iterator[str]:
         notes = [*list_column_notes(board, part), part.note]
         notes += [footnotes.legend(alone, alone.columns, for_paper=True), *differences, *departures]
         caption = _write_caption(board, part.title, [board.column(name) for name in part.columns])
-        table = first_table(alone, details=True)
+        table = first_table(alone)
         yield from _floats(table, caption, notes, f"{board.suite}-table-{number}")
     for start in range(0, len(board.columns), MOST_COLUMNS):
         columns = board.columns[start : start + MOST_COLUMNS]
@@ -161,21 +161,22 @@ def _list_tables(board: Leaderboard) -> Iterator[str]:
         notes += [*differences, *departures]
         name = f"{board.suite}-{start // MOST_COLUMNS + 1}" if start else board.suite
         caption = _write_caption(board, board.title, columns)
-        yield from _floats(headline(board, columns), caption, notes, name)
-    costs = [details_section(board)] if any(part.training for part in board.parts) else []
-    for section in (*costs, *paper_sections(board)):
+        yield from _floats(headline(board, columns, details=False), caption, notes, name)
+    costs = details_section(board, board.columns)
+    for section in [costs] * bool(costs.table.rows) + paper_sections(board):
         name = f"{board.suite}-{section.anchor}"
         yield from _floats(section.table, section.title, [section.note], name)
 
 
 def _write_caption(board: Leaderboard, title: str, columns: Sequence[Environment]) -> str:
-    """Return what a table of scores measures, behind its title unless that is the suite's name."""
+    """Return what a table of scores measures, behind its title unless that only names it."""
     metrics = " and ".join(dict.fromkeys(metric_name(column).lower() for column in columns))
-    text = f"{metrics.capitalize()} on {listed([c.heading for c in columns], 'environments')}"
+    names = listed([column.heading for column in columns], "environments")
+    text = f"{metrics.capitalize()} on {names}"
     seeds = [len(s.seeds) for column in columns for _, s in board.results(column) if s.episodes]
     if max(seeds, default=0) > 1:
         text += f", as a mean over {number_range(seeds)} seeds"
-    return _join("" if title == board.suite else title, text)
+    return _join("" if title in (board.suite, names) else title, text)
 
 
 def _join(*sentences: str) -> str:
