@@ -22,6 +22,7 @@ from typing import Any, ClassVar
 from pz_agents._interleave import let_others_run
 from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
 from pz_agents.models.protocol import LanguageModel
+from pz_agents.rollout.overlap import allows_concurrent_calls
 from pz_agents.sdk._external import PROGRAM, command_words
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.exchanges import policy_calls
@@ -41,7 +42,8 @@ class ProgramAgent(CallableAgent):
     """Plays through a program that calls ``model`` by OpenAI's or Anthropic's API.
 
     Args:
-        program: a command line, or a function.
+        program: a command line, or a function. With a server, a function's turns wait for each
+            other unless it has ``concurrent_calls = True``.
         model: what the proxy serves to it.
         temperature: replaces that of the program's requests; None leaves it.
         max_new_tokens: most tokens of one reply; None leaves it to the program.
@@ -85,6 +87,9 @@ class ProgramAgent(CallableAgent):
             if isinstance(program, str)
             else FunctionLauncher(program)
         )
+        # Functions may share a client, which only a whole batch shows (``_find_shared``).
+        functions = (program, getattr(program, "func", None))  # a partial has its function's
+        self._overlaps = isinstance(program, str) or any(map(allows_concurrent_calls, functions))
         self.model = model
         self._scores_crashes = score_crashes
         self._max_calls, self._seconds = int(max_calls), seconds
@@ -94,8 +99,7 @@ class ProgramAgent(CallableAgent):
 
     @property
     def _interleaves(self) -> bool:
-        """Functions may share a client, which only a whole batch shows (``_find_shared``)."""
-        return isinstance(self._launcher, CommandLauncher)
+        return self._overlaps
 
     def act(self, turns: Sequence[Turn]) -> list[Any]:
         """Run the program for all turns at once; return each one's action, or its error."""

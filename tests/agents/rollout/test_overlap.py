@@ -5,8 +5,10 @@ import json
 import sqlite3
 import threading
 import time
+from contextlib import closing
 from types import SimpleNamespace
 from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -21,6 +23,7 @@ from pz_agents.rollout.overlap import SLOW_AGENT, choose_concurrency, find_overl
 from pz_agents.sdk import load_agent
 from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.sdk.loading import wrap_function
+from pz_agents.sdk.program import ProgramAgent
 from pz_agents.sdk.trainee import load_trainee
 from pz_envs import make_env
 from pz_envs._records.splits import warn_once
@@ -123,6 +126,24 @@ def test_subclass_with_its_own_code_stays_in_order(kind):
 
 def test_declared_agent_with_a_local_model_keeps_its_batches():
     assert not find_overlap(Declared(load_model("tiny"))).in_threads
+
+
+def test_program_function_overlaps_only_if_declared():
+    def solve(task, base_url, api_key):
+        body = json.dumps({"model": "m", "messages": [{"role": "user", "content": task}]})
+        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {api_key}"}
+        with urlopen(Request(f"{base_url}/chat/completions", body.encode(), headers)):
+            return "wait"
+
+    hold = FirstCallWaits()
+    with CrowdedServer(hold=hold) as server:
+        model = load_model(f"{server.spec}?context=4096")
+        with closing(ProgramAgent(solve, model)) as agent:
+            assert not find_overlap(agent).in_threads
+        solve.concurrent_calls = True
+        with closing(ProgramAgent(solve, model)) as agent:
+            play(agent)
+    assert hold.was_overtaken
 
 
 def test_declared_function_overlaps_and_is_not_said_to_change():
