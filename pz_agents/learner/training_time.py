@@ -11,7 +11,8 @@ import math
 from typing import NamedTuple, Protocol
 
 from pz_agents.algorithms import imitates, load_algorithm
-from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, Plan
+from pz_agents.learner.episode_size import estimate_episode
+from pz_agents.learner.memory import Plan
 from pz_agents.learner.workload import LEARN_FLOPS, RunTokens, find_workload
 from pz_agents.training.progress import format_seconds
 from pz_agents.training.settings import TrainSettings, adapter_rank, algorithm_options
@@ -160,9 +161,8 @@ def estimate_run(plan: Plan) -> float:
         moving = 0.0 if workload.is_frozen else _estimate_moving(parameters, settings, need)
         return estimate_passes(parameters, need, workload.tokens) + moving
     episodes = settings.steps * settings.groups_per_step * settings.group_size
-    turns = settings.max_turns
-    reads = episodes * (plan.prompts.total(turns) if plan.prompts else turns * OBSERVATION_TOKENS)
-    writes = episodes * turns * USED_REPLY * settings.max_new_tokens
+    episode = estimate_episode(settings, plan.prompts)
+    reads, writes = episodes * episode.reads, episodes * episode.writes
     if plan.gpus:
         return estimate_training(parameters, settings, need, reads, writes).seconds
     learns = (reads + writes) * settings.iterations
@@ -172,9 +172,10 @@ def estimate_run(plan: Plan) -> float:
 def describe_time(plan: Plan) -> str:
     """Return a plan's line on the run's time."""
     device = "at the speed of 80 GB data-centre GPUs" if plan.gpus else "on one CPU core"
+    early = " The run may stop earlier." if plan.settings.early_stopping else ""
     return (
         f"Time: roughly {format_seconds(estimate_run(plan))} for the language model, {device}. "
-        "This is arithmetic, without the game, a search and evaluations."
+        f"This is arithmetic, without the game, a search and evaluations.{early}"
     )
 
 

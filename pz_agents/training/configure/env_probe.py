@@ -54,6 +54,8 @@ class Probe:
         replies: what the expert said.
         expert_turns: of the expert's longest episode; 0 without an expert.
         random_turns: of the longest episode of random commands; 0 with an expert.
+        instruction: that of the first episode.
+        observations: those of the states in ``lists``.
     """
 
     limit: int
@@ -62,6 +64,8 @@ class Probe:
     replies: tuple[str, ...] = ()
     expert_turns: int = 0
     random_turns: int = 0
+    instruction: str = ""
+    observations: tuple[str, ...] = ()
 
 
 def probe_environment(env: str, env_kwargs: Mapping[str, Any]) -> Probe:
@@ -220,12 +224,21 @@ def _probe(env_id: str, env_kwargs: str, edited: int) -> Probe:
     replies = tuple(move.command for episode in solved for move in episode if move.command)
     with make(listing=True) as env:
         listed = list(_play(env, _LISTED_TURNS if replies else limit, by_expert=bool(replies)))
-    moves = (move for episode in listed for move in episode)
+    moves = [move for episode in listed for move in episode]
     lists = tuple(tuple(move.info["admissible_commands"] or ()) for move in moves)
     longest = max(map(len, solved if replies else listed))
     if longest > limit:  # its arguments have made the tasks longer
         limit = 2 * longest
-    return Probe(limit, tag, lists, replies, *((longest, 0) if replies else (0, longest)))
+    return Probe(
+        limit=limit,
+        tag=tag,
+        lists=lists,
+        replies=replies,
+        expert_turns=longest if replies else 0,
+        random_turns=0 if replies else longest,
+        instruction=moves[0].info["instruction"],
+        observations=tuple(move.observation for move in moves),
+    )
 
 
 def _play(env: TextEnv, max_turns: int, *, by_expert: bool) -> Iterator[list[Move]]:
