@@ -12,7 +12,6 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.learner.memory import USED_REPLY
 from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.models.openai import parse_spec
 from pz_agents.models.openai.context import Estimate
@@ -35,11 +34,17 @@ BILL_ASSUMPTIONS = (
 _THOUGHT_TOKENS = 24
 """A reply's thought at the upper end of a range: one sentence."""
 
+FURTHER_TOKENS = 100
+"""Further tokens of thought in each reply, whose price a plan states beside its range."""
+
 PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion")
 """The agents whose prompts pz writes from a template."""
 
 _LOW_MARGIN = 0.75
 """Lowers the lower end, for other tokenizers and for tasks that were not probed."""
+
+_HIGH_MARGIN = 1.03
+"""Raises the upper end for tasks that were not probed; tuned on ``studies/bill_range.py``."""
 
 _SIMULATED_TURNS = 400
 """Turns that are simulated for each script. The later turns of an episode cost like its last."""
@@ -72,8 +77,8 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     """Return the range of a cell's bill.
 
     The lower end is the cheapest scripted episode, with bare replies and a prompt cache. The upper
-    end repeats each script's turns up to the limit, with thoughts and without a cache. It is the
-    mean of the expert's and of random play, since a player at the limit has done some of each.
+    end is the costliest script, with its turns repeated up to the limit, with thoughts and without
+    a cache.
 
     Raises:
         PzError: the agent does not take its arguments, or its prompts do not fit.
@@ -103,22 +108,28 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     shortest, longest = min(turns for turns, _ in lengths), game.find_longest(spec.max_turns)
     low = min(play(moves, turns, "") for turns, moves in lengths if turns == shortest)
 
-    thought, means = f"<think>{'word' * _THOUGHT_TOKENS}</think>", []
     count = min(spec.episodes, max(_SIMULATED_TURNS // longest, 1))
-    for episodes in filter(None, (game.by_expert[:count], game.by_chance[:count])):
-        total = sum_spending(play(moves, longest, thought) for moves in episodes)
-        means.append(_scale(total, spec.episodes / len(episodes)))
-    high = _scale(sum_spending(means), 1 / len(means))._replace(cached_tokens=0)
+
+    def play_to_limit(episodes: Sequence[Sequence[Move]], thought_tokens: int) -> Spending:
+        thought = f"<think>{'word' * thought_tokens}</think>"
+        total = sum_spending(play(moves, longest, thought) for moves in episodes[:count])
+        return _scale(total, spec.episodes / len(episodes[:count]))._replace(cached_tokens=0)
+
+    scripts = list(filter(None, (game.by_expert, game.by_chance, game.by_looking)))
+    bills = [play_to_limit(episodes, _THOUGHT_TOKENS) for episodes in scripts]
+    high = max(bills, key=lambda bill: bill.prompt_tokens + bill.sampled_tokens)
+    wordy = play_to_limit(scripts[bills.index(high)], _THOUGHT_TOKENS + FURTHER_TOKENS)
+    reread = max(wordy.prompt_tokens - high.prompt_tokens, 0)
+    further = Spending(reread, FURTHER_TOKENS * high.requests)
     if isinstance(agent, Reflexion):
         # A reflection reads the whole attempt, which has up to twice the tokens of a mean prompt.
-        count = spec.episodes * (agent._attempts - 1)
         read = 2 * high.prompt_tokens // high.requests
-        reflections = _scale(Spending(read, agent._reflection_tokens, requests=1), count)
+        reflection = Spending(read, agent._reflection_tokens, requests=1)
+        reflections = _scale(reflection, spec.episodes * (agent._attempts - 1))
         high = sum_spending([_scale(high, agent._attempts), reflections])
-    # Who sets a reply limit expects reasoning, which is billed and not read again.
-    reasoning = round(high.requests * USED_REPLY * (kwargs.get("max_new_tokens") or 0))
-    high = high._replace(sampled_tokens=max(high.sampled_tokens, reasoning))
-    return BillRange(_scale(low, spec.episodes * _LOW_MARGIN), high, shortest, longest)
+        further = _scale(further, agent._attempts)
+    low, high = _scale(low, spec.episodes * _LOW_MARGIN), _scale(high, _HIGH_MARGIN)
+    return BillRange(low=low, high=high, shortest=shortest, longest=longest, further=further)
 
 
 def _scale(spending: Spending, factor: float) -> Spending:

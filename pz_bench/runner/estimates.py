@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import load_algorithm
+from pz_agents.learner.episode_size import EpisodeTokens
 from pz_agents.learner.memory import OBSERVATION_TOKENS, STORED_BYTES, USED_REPLY, PromptTokens
 from pz_agents.learner.training_time import DECODE_FLOPS, estimate_passes, estimate_training
 from pz_agents.learner.workload import LEARN_FLOPS, USED_TURNS, RunTokens
@@ -102,6 +103,8 @@ def estimate(
     need: Need | None = None,
     prompts: PromptTokens | None = None,
     sizes: PromptSizes | None = None,
+    *,
+    training_episode: EpisodeTokens | None = None,
 ) -> Estimate:
     """Return what a cell will take.
 
@@ -111,12 +114,13 @@ def estimate(
         need: its GPUs; None: those that it takes of a node of eight.
         prompts: the tokens that were measured; None: the assumed ones.
         sizes: the whole prompts, if they were measured.
+        training_episode: the tokens of one, if they were measured.
     """
     settings = training_settings(spec) if spec.is_trained else None
     need, model = need or need_of(spec), model_of(spec, settings)
     size = None if model is None or "openai:" in model else parameters(model)
     evaluated = _evaluated(spec, settings, prompts)
-    reads, writes, learns = _trained(spec, settings, prompts)
+    reads, writes, learns = _trained(spec, settings, prompts, training_episode)
     rows = billed = 0.0
     if sizes and sizes.are_whole:
         turns = max(1.0, USED_TURNS * spec.max_turns)
@@ -238,7 +242,10 @@ def _prior_reply_tokens(settings: Any) -> float:
 
 
 def _trained(
-    spec: CellSpec, settings: Any, prompts: PromptTokens | None
+    spec: CellSpec,
+    settings: Any,
+    prompts: PromptTokens | None,
+    measured: EpisodeTokens | None = None,
 ) -> tuple[float, float, float]:
     """Return (read, written, learned from) in training.
 
@@ -264,7 +271,9 @@ def _trained(
     reads, writes = _play(
         spec.model, attempts, settings.max_turns, settings.max_new_tokens, prompts
     )
-    if prompts is None and (episode := estimate_tokens(spec)):
+    if measured:
+        reads, writes = attempts * measured.reads, attempts * measured.writes
+    elif prompts is None and (episode := estimate_tokens(spec)):
         reads, writes = attempts * episode.prompts, attempts * episode.replies
     if isinstance(load_algorithm(spec.algorithm).defaults, RetryOptions):
         reads, writes = REFLECTION * reads, REFLECTION * writes

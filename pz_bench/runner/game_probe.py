@@ -1,15 +1,16 @@
 """How long the episodes of a cell's game are, and what they show, by a few scripted ones.
 
-The expert and random commands play the first held-out tasks. A game that asks an API model of its
-own, such as a judge, is refused that request.
+The expert, random commands and a player that only looks around play the first held-out tasks. A
+game that asks an API model of its own, such as a judge, is refused that request.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from pz_agents.errors import ModelError
@@ -18,7 +19,7 @@ from pz_agents.rollout.probe import Move, Script, make_random_script, play_scrip
 from pz_agents.types import Episode, Turn
 from pz_envs import catalog
 from pz_envs.seeding import evaluation_seed, generator
-from pz_envs.textenv import TextEnv
+from pz_envs.textenv import Info, TextEnv
 
 _EPISODES = 32
 _TURNS = 60
@@ -29,6 +30,11 @@ _FEWEST_ENDINGS = 4
 
 _OPENING_TURNS = 8
 
+_LOOKS = ("look", "look around", "inventory")
+"""What a stuck player repeats in a text game. The answers can be far longer than most others."""
+
+_LOOKING_EPISODES, _LOOKING_TURNS = 4, 7
+
 
 class ProbedGame(NamedTuple):
     """The scripted episodes of a game.
@@ -37,11 +43,13 @@ class ProbedGame(NamedTuple):
         env: the closed game, for its family and its reply tag.
         by_expert: the expert's episodes; empty without one.
         by_chance: those of random commands.
+        by_looking: the first turns of a player that only looks; empty if no such command is listed.
     """
 
     env: TextEnv
     by_expert: list[list[Move]]
     by_chance: list[list[Move]]
+    by_looking: Sequence[list[Move]] = ()
 
     def list_turns(self, env_id: str, moves: Iterable[Move]) -> list[tuple[Turn, str]]:
         """Return moves as the turns of one episode, each with its command."""
@@ -76,10 +84,16 @@ def probe_game(env_id: str, env_kwargs: str, max_turns: int) -> ProbedGame:
     """Play a game's first held-out tasks; ``env_kwargs`` is JSON. Raises what the game raises."""
     with _open_game(env_id, env_kwargs) as env:
 
-        def play(make_script: Callable[[int], Script], *, for_expert: bool) -> list[list[Move]]:
+        def play(
+            make_script: Callable[[int], Script],
+            most_episodes: int = _EPISODES,
+            most_turns: int = _TURNS,
+            *,
+            for_expert: bool = False,
+        ) -> list[list[Move]]:
             episodes: list[list[Move]] = []
-            while len(episodes) < _EPISODES and sum(map(len, episodes)) < _TURNS:
-                number, turns = len(episodes), min(max_turns, _TURNS)
+            while len(episodes) < most_episodes and sum(map(len, episodes)) < _TURNS:
+                number, turns = len(episodes), min(max_turns, most_turns)
                 script, seed = make_script(number), evaluation_seed(env_id, number)
                 moves = list(play_script(env, script, seed, turns, for_expert=for_expert))
                 if moves[0].command is None:
@@ -88,7 +102,9 @@ def probe_game(env_id: str, env_kwargs: str, max_turns: int) -> ProbedGame:
             return episodes
 
         by_expert = play(lambda number: lambda info: env.expert_action(), for_expert=True)
-        return ProbedGame(env, by_expert, play(lambda n: _make_guesser(env, n), for_expert=False))
+        by_chance = play(lambda number: _make_guesser(env, number))
+        by_looking = play(lambda number: _make_looker(), _LOOKING_EPISODES, _LOOKING_TURNS)
+        return ProbedGame(env, by_expert, by_chance, by_looking)
 
 
 def probe_opening(env_id: str, env_kwargs: str, max_turns: int) -> ProbedGame:
@@ -107,6 +123,17 @@ def _make_guesser(env: TextEnv, number: int) -> Script:
     rng = generator(0, "probe", number)
     choose = make_random_script(env, rng)
     return lambda info: choose(info) or str(rng.integers(100))
+
+
+def _make_looker() -> Script:
+    """Return a script that plays the listed ones of ``_LOOKS`` in turn."""
+    turns = itertools.count()
+
+    def choose(info: Info) -> str | None:
+        listed = [command for command in _LOOKS if command in (info["admissible_commands"] or ())]
+        return listed[next(turns) % len(listed)] if listed else None
+
+    return choose
 
 
 class _NoRequests(Meter):

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
+from pz_agents.learner.episode_size import EpisodeTokens
 from pz_agents.learner.memory import Plan, PromptTokens
 from pz_agents.llm_rl.rehearsal_report import Rehearsal
 from pz_agents.models.metering import Spending
@@ -58,12 +59,17 @@ class PromptSizes(NamedTuple):
 
 
 class BillRange(NamedTuple):
-    """What a cell's API model bills if its episodes have ``shortest`` or ``longest`` turns."""
+    """What a cell's API model bills if its episodes have ``shortest`` or ``longest`` turns.
+
+    ``further`` is what ``FURTHER_TOKENS`` more tokens of thought in each reply add to ``high``,
+    with the later prompts that show them again.
+    """
 
     low: Spending
     high: Spending
     shortest: int
     longest: int
+    further: Spending
 
 
 @dataclass(slots=True)
@@ -81,7 +87,8 @@ class Job:
     what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
-    ``plan`` measures ``prompts``, the ``bill``, and the turns of the game's ``longest`` episode.
+    ``plan`` measures ``prompts``, the ``bill``, the turns of the game's ``longest`` episode, and
+    the tokens of a ``training_episode``.
     ``row_label`` is the matrix's name for its row. ``is_first``: it begins before the others.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     ``outline`` is that of a cell with a user's code (``pz_bench.cell.outline``).
@@ -122,6 +129,7 @@ class Job:
     is_first: bool = False
     longest: int | None = None
     bill: BillRange | None = None
+    training_episode: EpisodeTokens | None = None
 
     def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
         """Load a pickle; those of earlier releases lack the last fields."""

@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 
 from pz_agents.config.differences import spell_setting
 from pz_agents.learner.memory import size_text
-from pz_agents.models.metering import Spending, sum_spending
+from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import Price, price_of, without_address
 from pz_agents.training.configure.origins import flatten_settings
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.allowance import api_models
-from pz_bench.runner.bill_range import BILL_ASSUMPTIONS
+from pz_bench.runner.bill_range import BILL_ASSUMPTIONS, FURTHER_TOKENS
 from pz_bench.runner.downloads import list_models
 from pz_bench.runner.estimates import (
     Estimate,
@@ -44,9 +44,6 @@ _START_SECONDS, _TORCH_START_SECONDS = 2, 15
 
 _CPU_RANGE = (0.5, 2.5)
 """Real CPU time over its estimate, roughly. A first matrix, which compiles kernels, took 2.2."""
-
-_REASONING = 1000
-"""Further tokens of a reply, whose price a plan states."""
 
 _MOST_DIFFERENCES = 2
 """Settings that a line shows to tell its cell from others of the same title."""
@@ -126,6 +123,7 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
             job.need,
             prompts.get(job.source or job.id),
             job.prompts,
+            training_episode=job.training_episode,
         )
         for job in jobs
     }
@@ -305,19 +303,20 @@ def _dollars_text(usd: float) -> str:
 
 
 def _describe_range(cells: Sequence[Line]) -> list[str]:
-    """Return a line on what the ends of the dollars' range stand for, if there is one."""
+    """Return lines on what the ends of the dollars' range stand for, if there is one."""
     priced = [(line.job.bill, line.price) for line in cells if line.job.bill and line.price]
     if not priced:
         return []
     shortest = min(bill.shortest for bill, _ in priced)
     longest = max(bill.longest for bill, _ in priced)
     high = sum_spending(bill.high for bill, _ in priced)
-    more = sum(price.usd(Spending(0, _REASONING * bill.high.requests)) for bill, price in priced)
+    more = sum(price.usd(bill.further) for bill, price in priced)
     return [
         f"the range is from scripted episodes: an early end after {count(shortest, 'turn')}, or "
         f"{count(longest, 'turn')} with replies of {high.sampled_tokens / high.requests:,.0f} "
-        f"tokens. Every {_REASONING:,} tokens of reasoning in each reply add up to "
-        f"{_dollars_text(more)}"
+        "tokens",
+        f"your model's reasoning is not measured: {FURTHER_TOKENS} more tokens in each reply add "
+        f"up to {_dollars_text(more)}",
     ]
 
 
@@ -336,7 +335,8 @@ def _describe_assumptions(plan: Sequence[Line]) -> str:
         return BILL_ASSUMPTIONS
     rehearsed = any(line.job.rehearsal for line in plan)
     on_gpus = any(line.estimate.gpus for line in plan)
-    return assumptions(rehearsed, measured=any(line.job.prompts for line in plan), on_gpus=on_gpus)
+    measured = any(line.job.prompts or line.job.training_episode for line in plan)
+    return assumptions(rehearsed, measured=measured, on_gpus=on_gpus)
 
 
 def _sum_by_family(cells: Sequence[Line]) -> list[str]:

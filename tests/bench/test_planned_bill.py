@@ -2,6 +2,7 @@
 
 import json
 import re
+from pathlib import Path
 
 import pytest
 
@@ -28,12 +29,24 @@ class Parity(TextEnv):
         return Outcome("Over.", score=float(won), terminated=True, success=won)
 
 
+class Hall(Parity):
+    def _start(self, seed, options):
+        self._instruction = "Find the way out."
+        self.commands = ("look", "inventory", *(f"push {number}" for number in range(40)))
+        return Outcome("A hall.", score=0.0, admissible_commands=self.commands)
+
+    def _advance(self, command):
+        text = "A long wall. " * 200 if command in ("look", "inventory") else "No."
+        return Outcome(text, score=0.0, admissible_commands=self.commands)
+
+
 class Judged(Parity):
     def _advance(self, command):
         judge = load_model("JUDGE")
         judge.generate([GenerateRequest(judge.render([{"role": "user", "content": "?"}]), 4, 0)])
         return super()._advance(command)
 """
+BOXES = Path(__file__).parents[2] / "benchmarks" / "games" / "boxes.py"
 API = "openai:m@http://127.0.0.1:9/v1"
 
 
@@ -48,23 +61,59 @@ def plan(capsys, *words):
     return json.loads(capsys.readouterr().out)["left"]
 
 
+def list_words(env, template, model):
+    words = ["-a", "zeroshot", "-e", env, "-n", "4", "--model", model]
+    return [*words, "--set", f"agent_kwargs.template={template}", "--set", "max_turns=9"]
+
+
+def run_and_bill(env, template, text):
+    with StrictServer(message={"content": text}) as server:
+        assert main(["run", "--seeds", "0", *list_words(env, template, server.spec)]) == 0
+    read = sum(len(message["content"]) for body in server.seen for message in body["messages"])
+    return (3 * read + 15 * len(text) * len(server.seen)) / 4e6
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("template", ["chat", "native"])
 @pytest.mark.parametrize(
     ("env", "reply"),
-    [("pz/Sokoban-v0", "<action>{}</action>"), ("pz/Math-v0", "<answer>5</answer>")],
+    [
+        ("pz/Sokoban-v0", "<action>up</action>"),
+        ("pz/Math-v0", "<answer>5</answer>"),
+        ("./game.py:Hall", "<action>look</action>"),
+    ],
 )
-def test_bill_lies_near_the_upper_end(capsys, env, reply, template):
-    text = THOUGHT + reply.format("up")
-    with StrictServer(message={"content": text}) as server:
-        words = ["-a", "zeroshot", "-e", env, "-n", "4", "--model", server.spec]
-        words += ["--set", f"agent_kwargs.template={template}", "--set", "max_turns=9"]
-        planned = plan(capsys, *words)
-        assert not server.seen
-        assert main(["run", "--seeds", "0", *words]) == 0
-    read = sum(len(message["content"]) for body in server.seen for message in body["messages"])
-    billed = (3 * read + 15 * len(text) * len(server.seen)) / 4e6
+def test_bill_lies_near_the_upper_end(capsys, tmp_path, env, reply, template):
+    (tmp_path / "game.py").write_text(GAME)
+    with StrictServer() as server:
+        planned = plan(capsys, *list_words(env, template, server.spec))
+    assert not server.seen
+    billed = run_and_bill(env, template, THOUGHT + reply)
     assert planned["least_usd"] < billed <= planned["usd"] < 1.5 * billed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("template", ["chat", "native"])
+def test_price_of_longer_thoughts_is_printed(capsys, template):
+    env = "pz/Sokoban-v0"
+    assert main(["plan", "--seeds", "0", "--price", "m=3,15", *list_words(env, template, API)]) == 0
+    printed = re.search(r"100 more tokens .* \$([\d.]+)", capsys.readouterr().out)[1]
+    short, long = (
+        run_and_bill(env, template, f"<think>{'x' * size}</think><action>up</action>")
+        for size in (80, 480)
+    )
+    assert float(printed) == pytest.approx(long - short, rel=0.1)
+
+
+def test_reply_limit_is_not_in_the_range(capsys):
+    words = ["-a", "zeroshot", "-e", "pz/Math-v0", "--model", API]
+    limited = plan(capsys, *words, "--set", "agent_kwargs.max_new_tokens=4096")
+    assert limited["usd"] == plan(capsys, *words)["usd"]
+
+
+def test_training_is_planned_with_the_games_turns(capsys):
+    words = ["-a", "grpo", "--model", "recipe:fresh", "--set", "train.preset=recommended"]
+    assert plan(capsys, *words, "-e", f"{BOXES}:Boxes")["core_hours"] < 3 / 60
 
 
 def test_prompts_are_not_capped_at_max_tokens(capsys):
