@@ -156,8 +156,10 @@ def _write_manifest(temporary: Path, notes: Mapping[str, Any], *, durable: bool)
         copied.unlink()  # of the folder that something in here came from
     recorded: dict[Path, dict[str, Any]] = {}
     for record in [*temporary.rglob(_DIGESTS)]:
-        entries = json.loads(record.read_text("utf-8"))
-        recorded |= {record.parent / name: entry for name, entry in entries.items()}
+        for name, (stamp, digest) in json.loads(record.read_text("utf-8")).items():
+            path = record.parent / name
+            if path.is_file() and _stamp(path) == stamp:
+                recorded[path] = digest
         record.unlink()
     files = sorted(path for path in temporary.rglob("*") if path.is_file())
     manifest = {
@@ -179,13 +181,19 @@ def _write_manifest(temporary: Path, notes: Mapping[str, Any], *, durable: bool)
 def record_digests(folder: Path) -> None:
     """Hash a finished subfolder of a checkpoint that is being written, and make it durable.
 
-    A learner rank calls this for its own files. ``write_folder`` then does not read them.
+    A learner rank calls this for its own files. ``write_folder`` then reads only those that have
+    been written again, such as the records that a model had from its earlier run.
     """
     files = sorted(path for path in folder.rglob("*") if path.is_file())
     for path in files:
         _fsync_file(path)
-    entries = {path.relative_to(folder).as_posix(): _digest(path) for path in files}
+    entries = {path.relative_to(folder).as_posix(): (_stamp(path), _digest(path)) for path in files}
     (folder / _DIGESTS).write_text(json.dumps(entries), "utf-8")
+
+
+def _stamp(path: Path) -> list[int]:
+    status = path.stat()
+    return [status.st_ino, status.st_mtime_ns, status.st_size]
 
 
 def _digest(path: Path) -> dict[str, Any]:

@@ -316,3 +316,12 @@ def test_a_run_whose_plateau_and_kl_were_two_settings_each_can_be_resumed():
     check_resumable({**now.resolved(), **earlier}, now, "out")
     with pytest.raises(ConfigError, match="`schedule` was 4"):
         check_resumable({**now.resolved(), **earlier, "plateau_patience": 4}, now, "out")
+
+
+def test_file_rewritten_after_a_rank_hashed_it(tmp_path):
+    def write(folder):
+        write_two_files(folder)
+        checkpoint.record_digests(folder / "policy")
+        (folder / "policy" / "weights").write_bytes(b"other")
+
+    assert checkpoint.problems(checkpoint.save(tmp_path, 1, write)) == []
