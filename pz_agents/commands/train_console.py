@@ -199,7 +199,9 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     tools = getattr(settings, "agent_kwargs", {}).get("tools") if agent != "zeroshot" else None
     unfound = tools if tools and not find_own_code(str(tools), str(folder)) else None
     if datasets := getattr(settings, "datasets", ()):
-        flags = ["--data", datasets[0].path, *(() if agent == "zeroshot" else ("--agent", agent))]
+        flags = [] if agent == "zeroshot" else ["--agent", agent]
+        if imitates(settings.algorithm) or all(source.split == "train" for source in datasets):
+            flags = ["--data", datasets[0].path, *flags]
         for name, value in getattr(settings, "agent_kwargs", {}).items():
             flags += ["--set", spell_setting(name, value)]
         yield "evaluate", f"pz-agents eval --model {run} {shlex.join(flags)}"

@@ -38,6 +38,10 @@ _ONE_AT_A_TIME = (
     "--concurrency has no effect: the agent plays one episode at a time, so that its memory holds. "
     "If it has none, give it the attribute concurrent_calls = True"
 )
+_OTHER_ROWS = (
+    "With --data, -n takes the rows that a table takes. For those of the run's own evaluation, "
+    "leave out --data"
+)
 
 
 def evaluate(
@@ -105,7 +109,6 @@ def evaluate(
     from pz_agents.models.throttle import limit_concurrency
     from pz_agents.rollout.overlap import choose_concurrency, plays_one_at_a_time
     from pz_agents.sdk.changes import describe_change, watch_changes
-    from pz_agents.sdk.loading import is_run
     from pz_envs.catalog import count_tasks, find
     from pz_envs.errors import ConfigError
 
@@ -120,11 +123,12 @@ def evaluate(
             err=True,
         )
     policy = _find_policy(agent, model, kwargs, is_on_file=data is not None)
-    if env is None and data is None and policy.record.files and is_run(agent):
+    is_run_on_files = policy.run and policy.record.files and not policy.record.environments
+    if env is None and data is None and is_run_on_files:
         if env_kwargs or seed is not None or max_turns or concurrency:
             raise ConfigError("--env-set, --seed, --max-turns and --concurrency need --data here")
         with _meter(max_usd, prices or ()):
-            _play_runs_rows(agent, episodes, kwargs, as_json)
+            _play_runs_rows(policy.name, agent, episodes, kwargs, as_json)
         return
     if episodes == "all":
         policy = replace(policy, record=policy.record.with_finite_tasks())
@@ -148,7 +152,7 @@ def evaluate(
             return
         is_runs_file = bool(policy.run) and policy.record.has_file(data)
         if count and is_runs_file and count != count_tasks(row.id, **evaluation.env_kwargs):
-            say(_describe_other_rows(policy, count), err=True)
+            say(_OTHER_ROWS, err=True)
     elif (note := describe_split(row.id, evaluation.env_kwargs)) is not None:
         say(note.text, err=True)
     for line in _describe_play(policy, evaluation, {*kwargs, *env_kwargs, *given}):
@@ -193,29 +197,24 @@ def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: 
     return drop_foreign_tools(policy, kwargs)
 
 
-def _play_runs_rows(run: str, episodes: str | None, kwargs: dict[str, Any], as_json: bool) -> None:
+def _play_runs_rows(
+    run: str, agent: str, episodes: str | None, kwargs: dict[str, Any], as_json: bool
+) -> None:
     """Report what ``pz_agents.evaluate`` gives for a run that was trained on files."""
     from pz_agents.evaluation import runs
+    from pz_agents.sdk.loading import is_run
 
     with interruptible():
         count = None if episodes is None else _read_count(episodes)
-        result = runs.evaluate(run, "all" if episodes == "all" else count, agent_kwargs=kwargs)
+        result = runs.evaluate(
+            run,
+            "all" if episodes == "all" else count,
+            agent=None if is_run(agent) else agent,
+            agent_kwargs=kwargs,
+        )
     _report(result.episodes, run, as_json)
     if any(episode.status == "failed" for episode in result.episodes):
         raise typer.Exit(1)
-
-
-def _describe_other_rows(policy: Policy, count: int) -> str:
-    """Return that a part of a run's file is not the part that the run was evaluated on."""
-    from pz_agents.sdk.loading import BUILT_IN
-
-    command = f"pz-agents eval --agent {shlex.quote(policy.name)} -n {count}"
-    if policy.run.get("agent", "zeroshot") not in BUILT_IN:
-        command = f"pz_agents.evaluate({policy.name!r}, {count}, agent={policy.run['agent']!r})"
-    return (
-        "With --data, -n takes the rows that a table takes, and not those of the run's "
-        f"evaluations. For those: {command}"
-    )
 
 
 def _describe_play(policy: Policy, evaluation: Evaluation, given: Set[str]) -> Iterator[str]:

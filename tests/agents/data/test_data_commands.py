@@ -193,10 +193,14 @@ def test_eval_of_a_run_plays_its_own_rows(pz, tmp_path, monkeypatch):
         _QuestionEnv, "_ask", lambda env, row, name: asked.append(name) or ask(env, row, name)
     )
     sizes = "--steps 1 --set eval_episodes=2 --set verdict_episodes=0"
-    pz(f"train --data qa.csv --model tiny --preset smoke {sizes} --out run")
+    said = pz(f"train --data qa.csv --model tiny --preset smoke {sizes} --out run").err
+    evaluate = said.partition("evaluate:    pz-agents ")[2].partition("\n")[0]
     own = set(asked[-2:])
     asked.clear()
     assert json.loads(pz("eval --agent run -n 2 --json").out)["episodes"] == 2
     assert set(asked) == own
-    assert "pz-agents eval --agent run -n 2" in pz("eval --agent run --data qa.csv -n 2").err
+    asked.clear()
+    pz(f"{evaluate} -n 2")
+    assert set(asked) == own
+    assert "leave out --data" in pz("eval --agent run --data qa.csv -n 2").err
     assert "For those" not in pz("eval --agent run --data qa.csv").err
