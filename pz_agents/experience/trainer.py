@@ -37,9 +37,9 @@ from pz_agents.rollout.evaluate import evaluate, summarize
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.runtime import open_runtime
 from pz_agents.sdk.agent_state import seed_global_generators
-from pz_agents.sdk.frozen import FrozenAgent, Learner, check_takes_model
+from pz_agents.sdk.frozen import FrozenAgent, Learner, check_learns, check_takes_model
 from pz_agents.sdk.learning import call_method, read_stats, save_learner
-from pz_agents.sdk.loading import load_object
+from pz_agents.sdk.loading import BUILT_IN, is_program, load_object
 from pz_agents.sdk.object_names import name_of
 from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost, list_names
 from pz_agents.sdk.sharing import SHARED, SharingWatch
@@ -157,9 +157,11 @@ class LearnTrainer(Trainer):
     def check(settings: Any, *, plays: bool = True) -> None:
         """Raise where the game, the agent or `eval_metrics` is missing, or the model is unused."""
         catalog.find(settings.env)
-        load_object(settings.agent)
+        target = load_object(settings.agent)
         if settings.model:
             check_takes_model(settings.agent, settings.model)
+        if settings.agent in BUILT_IN or is_program(settings.agent):  # a user's may add methods
+            check_learns(settings.agent, target)
         if settings.eval_metrics:
             load_function(settings.eval_metrics)
 

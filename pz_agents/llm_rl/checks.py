@@ -187,14 +187,18 @@ def _check_agent(settings: TrainSettings) -> None:
             f"{settings.algorithm} writes prompts or replies itself, so it cannot train the agent "
             f"{settings.agent} with a protocol's `prompt`. Take grpo, gigpo, rloo, dapo or gspo"
         )
-    if settings.agent == "zeroshot":
-        return
-    from pz_agents.prompting.agents import ZeroShot
-    from pz_agents.sdk.loading import load_object
+    from pz_agents.prompting.agents import ZeroShot, check_choose
+    from pz_agents.sdk.loading import check_argument_names, load_object
     from pz_agents.sdk.trainee import check_trainable
 
     check_trainable(settings.agent)
     target = load_object(settings.agent)
+    check_argument_names(settings.agent, target, settings.agent_kwargs)
+    if target.__init__ is ZeroShot.__init__:
+        choose = settings.agent_kwargs.get("choose", settings.choose)
+        check_choose(choose, settings.max_new_tokens, settings.agent_kwargs.get("prompt"))
+    if settings.agent == "zeroshot":
+        return
     if needs_prompted_agent(settings) and not (
         isinstance(target, type) and issubclass(target, ZeroShot)
     ):

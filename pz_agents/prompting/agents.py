@@ -82,6 +82,8 @@ _EXAMPLE_SEEDS = 8
 
 _logger = logging.getLogger(__name__)
 
+_PROMPT_CONFLICT = "with a protocol's `prompt`, leave out choose, history, top_p, top_k"
+
 
 class ZeroShot(CallableAgent):
     """Asks the model for one reply a turn.
@@ -132,8 +134,8 @@ class ZeroShot(CallableAgent):
         prompt: Mapping[str, Any] | None = None,
         bare_commands: bool = False,
     ) -> None:
-        if prompt is not None and (choose or history is not None or top_p < 1 or top_k):
-            raise ConfigError("with a protocol's `prompt`, leave out choose, history, top_p, top_k")
+        if prompt is not None and (history is not None or top_p < 1 or top_k):
+            raise ConfigError(_PROMPT_CONFLICT)
         try:
             choose = read_choose(choose or False)
         except ValueError as error:
@@ -156,6 +158,7 @@ class ZeroShot(CallableAgent):
             max_new_tokens = template.reply_limit(model.max_context)
         if max_new_tokens < 1:
             raise ConfigError(f"max_new_tokens={max_new_tokens}: allowed are 1 and above")
+        check_choose(choose, max_new_tokens, prompt)
         self.model = model
         self.template = template
         self._temperature = float(temperature)
@@ -166,7 +169,7 @@ class ZeroShot(CallableAgent):
             self._stop_scores = stop_scores
         self._commands: CommandChoices | None = None
         if choose == "think":
-            _check_can_think(model, max_new_tokens)
+            _check_can_think(model)
             self._thinks = True
         elif choose:
             self._commands = CommandChoices(model, template, choose == "whole")
@@ -357,13 +360,19 @@ def _find_stop(turn: Turn, stop_scores: Mapping[str, float]) -> Action | None:
     return Action((family and family.stop_command) or "", stop=True)
 
 
-def _check_can_think(model: LanguageModel, max_new_tokens: int) -> None:
+def _check_can_think(model: LanguageModel) -> None:
     if not can_constrain(model):
         raise ModelError(
             f"`choose=think` needs constrained decoding, which {model.name} does not have. Set "
             "choose=false, or use a model that transformers or vLLM loads"
         )
-    if max_new_tokens < MIN_REPLY_TOKENS:
+
+
+def check_choose(choose: bool | str, max_new_tokens: int, prompt: Mapping[str, Any] | None) -> None:
+    """Raise a ``ConfigError`` if ``ZeroShot`` cannot choose with these arguments, in any model."""
+    if choose and prompt is not None:
+        raise ConfigError(_PROMPT_CONFLICT)
+    if choose == "think" and max_new_tokens < MIN_REPLY_TOKENS:
         raise ConfigError(
             f"max_new_tokens={max_new_tokens} is too short for the thought and the command of "
             f"`choose=think`. Set {MIN_REPLY_TOKENS} or more, or choose=whole"

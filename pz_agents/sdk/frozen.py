@@ -43,6 +43,15 @@ def check_takes_model(spec: str, model: str) -> None:
         raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model} out")
 
 
+def check_learns(spec: str, agent: Any) -> None:
+    """Raise a ``WrongAgentError`` if the agent ``spec`` lacks one of a learner's methods."""
+    if missing := list_missing_methods(agent):
+        raise WrongAgentError(
+            f"The agent {spec} cannot learn: it needs the method {missing[0]}. "
+            "For an example: pz-bench init agent NAME --learning"
+        )
+
+
 class Learner:
     """Makes the agent ``spec`` anew whenever it is to play or to learn.
 
@@ -68,11 +77,7 @@ class Learner:
             self.batched_model = _RecordingModel(model, Sampling())
         self._in_eval_mode: weakref.WeakSet[Any] = weakref.WeakSet()
         self.blank = self._make_blank(seed)
-        if missing := list_missing_methods(self.blank):
-            raise WrongAgentError(
-                f"The agent {spec} cannot learn: it needs the method {missing[0]}. "
-                "For an example: pz-bench init agent NAME --learning"
-            )
+        check_learns(spec, self.blank)
 
     def _make_blank(self, seed: int) -> Any:
         had_torch = "torch" in sys.modules

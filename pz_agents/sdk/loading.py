@@ -14,7 +14,7 @@ import functools
 import inspect
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, cast
@@ -430,6 +430,19 @@ def _is_plain(function: Callable[..., Any]) -> bool:
     return len(required) == 2 and positional and all(item.name != "model" for item in required)
 
 
+def check_argument_names(spec: str, target: Any, names: Iterable[str]) -> None:
+    """Raise a ``WrongAgentError`` if an agent's class or factory lacks one of these parameters."""
+    parameters = list_parameters(target)
+    if any(item.kind is item.VAR_KEYWORD for item in parameters.values()):
+        return
+    if unknown := [name for name in names if name not in parameters]:
+        takes = [name for name in parameters if name != "model"]
+        raise WrongAgentError(
+            f"agent {spec} takes no {_listed(unknown)}.{did_you_mean(unknown[0], takes)} "
+            f"It takes: {', '.join(takes) or 'nothing'}"
+        )
+
+
 def _construct(
     spec: str, target: Callable[..., Any], model: LanguageModel | None, arguments: dict[str, Any]
 ) -> Any:
@@ -441,14 +454,7 @@ def _construct(
             raise WrongAgentError(
                 f"agent {spec} needs a language model; give one, e.g. model `tiny`"
             )
-    any_keyword = any(item.kind is item.VAR_KEYWORD for item in parameters.values())
-    unknown = [] if any_keyword else [name for name in arguments if name not in parameters]
-    if unknown:
-        takes = [name for name in parameters if name != "model"]
-        raise WrongAgentError(
-            f"agent {spec} takes no {_listed(unknown)}.{did_you_mean(unknown[0], takes)} "
-            f"It takes: {', '.join(takes) or 'nothing'}"
-        )
+    check_argument_names(spec, target, arguments)
     missing = [item.name for item in _required(target) if item.name not in arguments]
     if missing:
         kind = "class" if inspect.isclass(target) else "factory"

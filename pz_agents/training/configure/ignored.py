@@ -55,9 +55,12 @@ def list_ignored(settings: RunSettings) -> Iterator[str]:
     """Yield a warning for each such setting that differs from its default."""
     values = settings.resolved()
     reasons = _find_reasons(values)
+    is_frozen = not getattr(settings, "trains_language", True)
     for path, value in flatten_settings(values):
         name, origin = ".".join(path), settings.origin_of(*path)
         reason = reasons.get(name)
+        if is_frozen and path[0] in ("language_learner", "learner_ranks"):
+            reason = "as its language model is frozen"
         is_given = origin.kind == "user" and not origin.is_stored
         if reason and is_given and value != _find_default(settings, path):
             yield f"warning: {method_name(values)} ignores `{name}` {reason}"

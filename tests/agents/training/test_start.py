@@ -22,6 +22,8 @@ CONFLICTS = [
     ("grpo", {"backend": "trl", "workers": 2}, "cannot follow `workers`"),
     ("r3l", {"agent": "tools"}, "cannot train the agent tools"),
     ("r3l", {"agent": "react"}, "only the agent `zeroshot`"),
+    ("grpo", {"agent": "tools", "agent_kwargs.prompt": "Go."}, "takes no `prompt`"),
+    ("grpo", {"choose": "think", "max_new_tokens": 8}, "too short"),
     ("grpo", {"early_stopping.metric": "eval_success"}, "eval_episodes"),
 ]
 
@@ -73,6 +75,7 @@ def test_conflict_is_known_on_any_machine(algorithm, given, words):
         ("unizero", {"root_policy": "collections:Counter"}, "no subclass"),
         ("unizero", {"reader": "collections:Counter"}, "no subclass"),
         ("priorzero", {"targets": "visit", "wm_llm_ratio": 0.5}, "take policy"),
+        ("learn", {"agent": "react", "model": "tiny"}, "cannot learn"),
         ("learn", {"agent": "random", "model": "tiny"}, "takes no `model`"),
     ],
 )
@@ -127,6 +130,7 @@ def test_setting_of_another_method_is_refused_by_name(algorithm, given, words):
         ({"root": {"adaptive_gain": 0.1}}, ["root.adaptive_gain"]),
         ({"temperature": 0.25, "root": {"mode": "improve"}}, []),
         ({"temperature": 2}, []),
+        ({"wm_llm_ratio": 1, "language_learner": {"kl": 0.3}}, ["language_learner.kl"]),
     ],
 )
 def test_ignored_setting_is_named(given, ignored):
