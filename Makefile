@@ -4,6 +4,7 @@
 # make test-part PART=bench   the quick and slow tests of one part; see .ci/run
 # make test-slow  the slow tests of agents and benchmarks; some need a network
 # make test-published   the slow tests of the environments and of the published tables
+# make test-combinations SEED=N   short trainings of a pairwise array of settings
 # make test-all   lint and every test, with the sweeps, which repeat one with more seeds and inputs
 # make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
@@ -26,7 +27,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench test test-all test-part test-remaining test-fast test-slow test-published test-published-if-changed test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
+.PHONY: bench test test-all test-part test-remaining test-fast test-slow test-published test-published-if-changed test-combinations test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -82,6 +83,10 @@ test-published: $(INSTALLED)
 test-published-if-changed:
 	@if $(HASH_INPUTS) | cmp -s - tests/published.hash; \
 	then echo "test-published has passed with these inputs"; else $(MAKE) test-published; fi
+
+SEED ?= 0
+test-combinations: $(INSTALLED)
+	@$(BIN)/python tests/combinations/run.py --seed $(SEED)
 
 test-gpu: $(INSTALLED)
 	@$(BIN)/python -c 'import sys, torch; sys.exit(0 if torch.cuda.is_available() else "torch sees no GPU")'

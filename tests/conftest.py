@@ -167,11 +167,7 @@ _FORKING_FILES = {
 With ``PZ_TEST_FORKS=0`` every process is a new Python.
 """
 
-_CAN_FORK = (
-    sys.platform == "linux"
-    and not any(map(os.path.exists, ("/dev/nvidiactl", "/dev/dxg", "/dev/kfd")))
-    and os.environ.get("PZ_TEST_FORKS") != "0"
-)
+_CAN_FORK = fork_server.is_available()
 _servers: dict[frozenset, str] = {}
 
 

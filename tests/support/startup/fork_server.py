@@ -61,14 +61,23 @@ _adoption = threading.Lock()
 # The caller's side.
 
 
+def is_available():
+    """Return whether forks work here, and PZ_TEST_FORKS=0 has not turned them off."""
+    has_gpu = any(map(os.path.exists, ("/dev/nvidiactl", "/dev/dxg", "/dev/kfd")))
+    return sys.platform == "linux" and not has_gpu and os.environ.get("PZ_TEST_FORKS") != "0"
+
+
 @contextlib.contextmanager
-def run_server():
-    """Start a server for this process and yield the path of its socket."""
+def run_server(preload=""):
+    """Start a server for this process and yield the path of its socket.
+
+    The server first runs the script ``preload``, whose imports every fork then has.
+    """
     with tempfile.TemporaryDirectory(prefix="pz-forks-", dir="/tmp") as folder:
         path = os.path.join(folder, str(os.getpid()))
         with _listen(path) as listener:
             server = subprocess.Popen(
-                [sys.executable, "-P", __file__, str(listener.fileno())],
+                [sys.executable, "-P", __file__, str(listener.fileno()), str(preload)],
                 stdin=subprocess.PIPE,  # it also ends when this is closed
                 stdout=subprocess.DEVNULL,
                 pass_fds=[listener.fileno()],
@@ -83,6 +92,8 @@ def run_server():
 
 
 def _listen(path):
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(path)  # of an earlier process with this id
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     listener.bind(path)
     listener.listen(64)
@@ -321,6 +332,8 @@ def _main():
     for name in _LIBRARIES:
         with contextlib.suppress(ImportError):
             importlib.import_module(name)
+    if preload := sys.argv[2]:
+        runpy.run_path(preload)
     gc.freeze()
     gc.enable()
     _run(_fork_request(socket.socket(fileno=int(sys.argv[1])), lifeline), installed_path)

@@ -1,0 +1,248 @@
+"""What holds for every row, without an expected number. A check that fails raises AssertionError."""
+
+import json
+import os
+import random
+import re
+import shlex
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+import torch
+from factors import (
+    CELL_KEYS,
+    EPISODES,
+    FACTORS,
+    LEARNING,
+    PLACEMENT,
+    SEARCHES,
+    build_matrix,
+    build_values,
+    name_row,
+)
+from pytest import approx
+from typer.testing import CliRunner
+
+from pz_agents.cli import app
+from pz_agents.training.metrics import read_metrics
+from pz_envs.errors import ConfigError
+
+REFUSED, TERMINATED = 2, 143
+NO_UPDATE = "no update"
+
+
+@dataclass
+class Trial:
+    """A row, and the folder in which its commands run."""
+
+    row: dict
+    folder: Path
+
+    def run(self, *words, codes=(0,), **variables):
+        """Run a script of the project, and return what it printed."""
+        options = {"cwd": self.folder, "env": os.environ | variables, "timeout": 300, "text": True}
+        ended = subprocess.run(
+            [sys.executable, *words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options
+        )
+        with open(self.folder / "commands.log", "a") as log:
+            log.write(f"$ python {shlex.join(words)}\n{ended.stdout}\n")
+        is_expected = ended.returncode in codes and "Traceback" not in ended.stdout
+        assert is_expected, f"`{shlex.join(words)}` exits {ended.returncode}: {ended.stdout[-400:]}"
+        return ended.stdout
+
+    def pz(self, line, **options):
+        return self.run("launch.py", *shlex.split(line), **options)
+
+    def train(self, out, without=(), **options):
+        values = build_values({name: self.row[name] for name in self.row if name not in without})
+        return self.pz(f"pz-agents train --config {self.write(out, values)} --out {out}", **options)
+
+    def write(self, name, values):
+        (self.folder / f"{name}.json").write_text(json.dumps(values))
+        return f"{name}.json"
+
+    def read(self, path):
+        return json.loads((self.folder / path).read_text())
+
+    def read_metrics(self, run):
+        """Return a run's metrics without the bill, which has the API's first probe only once."""
+        lines = read_metrics(self.folder / run / "metrics.jsonl")
+        return [{name: line[name] for name in line if "api_" not in name} for line in lines]
+
+    def read_weights(self, run):
+        files = sorted((self.folder / run / "policy").rglob("*"))
+        tensors = [repr(torch.load(file)) for file in files if file.suffix == ".pt"]
+        return tensors + [file.read_bytes() for file in files if file.suffix == ".safetensors"]
+
+
+def check_training(trial):
+    """The row trains, and each of its settings leaves a sign. Returns what `train` printed."""
+    row, said = trial.row, trial.train("run")
+    lines, run = trial.read_metrics("run"), trial.folder / "run"
+    for line in lines:
+        assert not line.get("nan"), f"not finite: {line['nan']}"
+        assert not any(line.get(name) for name in ("failed", "failed_episodes", "eval_failed"))
+    if row.get("algorithm") != "sft":  # it samples nothing
+        assert (lines[0].get("engine_gap") or 0) < 1e-3, "the sampler's log-probs are others"
+    if "grad_norm" in lines[-1]:
+        has_moved = any(line.get("grad_norm") for line in lines)
+        assert has_moved != (NO_UPDATE in said), f"a gradient: {has_moved}, against its word"
+    logs = " ".join(file.name for file in run.glob("logs/*"))
+    signs = {
+        "algorithm=own": lines[-1].get("state/steps") == len(lines),
+        "algorithm=dapo": all(line.get("stale_groups", 0) == 0 for line in lines),
+        "agent=memory": lines[-1].get("agent/steps") == len(lines),
+        "weights=lora": any(run.glob("policy/**/adapter_config.json")),
+        "returns=on": "archive/" in " ".join(lines[-1]) or "return_to_states" in said,
+        "eval=last": "eval_" in " ".join(lines[-1]),
+        "eval=each": all("eval_" in " ".join(line) for line in lines),
+        "stop=early": len(lines) == 3,
+        "verdict=on": (run / "verdict.json").exists() or "no verdict" in said,
+        "workers=2": "worker" in logs or "backend" in row,  # there the ranks play
+        "ranks=2": "rank" in logs,
+        "engines=1": "engine" in logs,
+    }
+    for factor, level in row.items():
+        assert signs.get(f"{factor}={level}", True), f"no sign of {factor}={level}"
+    return said
+
+
+def check_one_score(trial, said):
+    """The run's evaluation, its verdict, Python, `eval` and a table play the same episodes."""
+    printed = dict(re.findall(r"(?m)^([\w ]+): +(.*)", said))
+    if "its score" not in printed:  # imitation of a file has only a loss
+        trial.pz(printed["evaluate"])
+        return
+    trial.run("use_run.py", json.dumps(printed), str(EPISODES))
+    played, last = trial.read("played.json"), trial.read_metrics("run")[-1]
+    assert played["seen_by_hand"] in (None, played["seen"]), "`load_agent` plays otherwise"
+    assert max(played["transformers_gaps"], default=0) < 0.01, "transformers has other log-probs"
+    if (trial.folder / "run/verdict.json").exists():
+        after = next(iter(trial.read("run/verdict.json")["after"].values()))
+        rewards = after.get("return") or after["reward"]
+        assert played["rewards"] == approx(rewards, abs=1e-5), "the verdict has other episodes"
+
+    agent = build_values(trial.row).get("agent", "")
+    player = f"--agent {shlex.quote(agent)} --model run" if ":" in agent else "--agent run"
+    game = "--env ./mine.py:Tolls" if trial.row.get("env") == "mixture" else ""
+    command = printed.get("evaluate", f"pz-agents eval {player} {game}")
+    output = trial.pz(f"{command} -n {EPISODES} --json")
+    in_eval = json.loads(re.findall(r"(?m)^\{.*", output)[-1])
+    for name in (
+        "score_norm",
+        "turns",
+        "sampled_tokens",
+        *["reward"] * ("reward" not in trial.row),
+    ):
+        value = approx(played["metrics"].get(name), abs=1e-5)
+        assert in_eval.get(name) == value, f"`eval` has another {name}"
+        if f"eval_{name}" in last and not game:
+            assert last[f"eval_{name}"] == value, f"the run's evaluation has another {name}"
+
+    if "compare" in printed:
+        trial.pz(f"{printed['compare'].replace(' -a random', '')} -n {EPISODES} --jobs 1")
+        tables = [read_actions(file) for file in trial.folder.glob("runs/*/episodes.jsonl")]
+        assert played["actions"] in tables, f"a table plays {tables}, not {played['actions']}"
+
+
+def read_actions(file):
+    episodes = sorted(
+        map(json.loads, file.read_text().splitlines()), key=lambda one: one["episode"]
+    )
+    return [[step["action"] for step in episode["steps"]] for episode in episodes]
+
+
+def check_resume(trial, said):
+    """A run that is stopped and resumed ends with the same metrics and weights."""
+    trial.train("resumed", codes=(TERMINATED,), STOP_AFTER="1")
+    trial.train("resumed")
+    if "stale" not in trial.row:  # there, timing decides which groups a step takes
+        assert trial.read_metrics("resumed") == trial.read_metrics("run"), "other metrics"
+        assert trial.read_weights("resumed") == trial.read_weights("run"), "other weights"
+
+
+def check_placement(trial, said):
+    """One process takes the first step as several do."""
+    if trial.row.keys().isdisjoint(PLACEMENT):
+        return
+    trial.train("alone", without=PLACEMENT, codes=(TERMINATED,), STOP_AFTER="2")
+    here, alone = trial.read_metrics("run")[0], trial.read_metrics("alone")[0]
+    names = ["reward", "sampled_tokens", "played_turns"]
+    if not (trial.row.get("weights") == "lora" and "backend" in trial.row):  # TRL draws its own
+        names += ["grad_norm", "train/llm_grad_norm"]
+    for name in filter(here.get, names):
+        assert here[name] == approx(alone[name], rel=0.02), f"one process has another {name}"
+
+
+def check_effect(trial, said):
+    """Without one of its settings the row learns otherwise, or pz has named that setting."""
+    factors = [factor for factor in LEARNING if factor in trial.row]
+    if trial.row.get("env") in ("math", "countdown", "file"):  # they list no commands
+        factors = [factor for factor in factors if factor != "choose"]
+    if not factors or NO_UPDATE in said or trial.row.get("algorithm") == "learn":
+        return
+    factor = random.Random(name_row(trial.row)).choice(factors)
+    trial.train("without", without=[factor], codes=(0, REFUSED))
+    names = [name.split(".")[-1] for name in FACTORS[factor][trial.row[factor]]]
+    is_named = any(f"`{name}" in said for name in names)
+    has_effect = trial.read_weights("without") != trial.read_weights("run")
+    assert has_effect or is_named, f"{factor} changes nothing, and pz does not say so"
+
+
+def check_from(trial, said):
+    """Another run begins with this one's weights."""
+    row = {name: trial.row[name] for name in ("env", "agent", "preset") if name in trial.row}
+    if trial.row.get("algorithm") in (*SEARCHES, "learn"):
+        row = trial.row
+    values = build_values(row) | {"steps": 1}
+    if row.get("algorithm") != "learn":
+        values.pop("model", None)
+    trial.pz(f"pz-agents train --config {trial.write('next', values)} --from run --out next")
+
+
+def check_cell(trial, said):
+    """A matrix trains the same run, with its further row, column or protocol, and only once."""
+    level, matrix = trial.row["then"], trial.write("matrix", build_matrix(trial.row))
+    trial.pz(f"pz-bench run --matrix {matrix} --runs cells --jobs 1")
+    episodes = {file: file.read_text() for file in trial.folder.glob("cells/*/episodes.jsonl")}
+    assert len(episodes) == (1 if level == "protocol" else 2), f"{len(episodes)} cells were played"
+    [run] = trial.folder.glob("cells/*/train")
+    if level != "protocol" and "stale" not in trial.row:
+        assert trial.read_weights(run) == trial.read_weights("run"), "the cell has other weights"
+    trial.pz(f"pz-bench run --matrix {matrix} --runs cells --jobs 1")
+    assert episodes == {file: file.read_text() for file in episodes}, "a cell was played again"
+
+
+NEXT_CHECKS = {
+    None: check_resume,
+    "alone": check_placement,
+    "without": check_effect,
+    "from": check_from,
+    **dict.fromkeys(CELL_KEYS, check_cell),
+}
+"""The check for each level of the factor `then`."""
+
+
+def check_row(trial):
+    said = check_training(trial)
+    check_one_score(trial, said)
+    NEXT_CHECKS[trial.row.get("then")](trial, said)
+
+
+def check_plan(trial, refusal):
+    """`plan` and `train` refuse what `check_start` does. These run in this process, to be quick."""
+    config = trial.folder / trial.write("run", build_values(trial.row))
+    flags = ["--config", str(config), "--out", str(trial.folder / "run")]
+    error = CliRunner().invoke(app, ["plan", *flags]).exception
+    if refusal is None:
+        assert error is None or "no memory plan" in str(error), f"`plan` refuses: {error}"
+        return
+    assert isinstance(error, ConfigError), f"`plan` does not refuse this: {refusal}"
+    error = CliRunner().invoke(app, ["train", *flags]).exception
+    assert isinstance(error, ConfigError), f"`train` does not refuse this: {refusal}"
+    assert not (trial.folder / "run/metrics.jsonl").exists(), "the refusal came after a step"
+    if "unknown key" in str(error):
+        methods = (trial.row.get("algorithm", "grpo"), "priorzero")  # which is UniZero with a model
+        assert any(f"{name} " in str(error) for name in methods), f"no method is named: {error}"

@@ -1,0 +1,54 @@
+"""Runs the Python lines that `train` has printed, and writes what they played to a JSON file."""
+
+import json
+import sys
+from pathlib import Path
+
+import pz_agents
+import pz_envs
+from pz_agents.models.protocol import GenerateRequest
+
+
+def play_by_hand(printed, episode):
+    names = {"pz_agents": pz_agents, "pz_envs": pz_envs}
+    exec(printed["in Python"] + "\n" + printed["its game"], names)
+    names["obs"], names["info"] = names["env"].reset(seed=episode.env_seed)
+    seen = []
+    for _ in episode.steps:
+        exec(printed["each turn"], names)
+        seen.append(names["obs"])
+    return seen
+
+
+def measure_transformers_gap(folder):
+    """Return the largest difference between pz's log-probs of a reply and transformers'."""
+    import peft
+    import torch
+    import transformers
+
+    model = pz_agents.load_model(str(folder))
+    prompt = list(model.render([{"role": "user", "content": "Where to?"}]))
+    [reply] = model.generate([GenerateRequest(prompt, 6, seed=0)])
+    is_adapter = (folder / "adapter_config.json").exists()
+    loader = peft.AutoPeftModelForCausalLM if is_adapter else transformers.AutoModelForCausalLM
+    ids = torch.tensor([*prompt, *reply.token_ids])
+    logits = loader.from_pretrained(folder, dtype=torch.float32)(ids[None]).logits[0, :-1]
+    log_probs = logits.log_softmax(-1).gather(1, ids[1:, None])[len(prompt) - 1 :, 0]
+    return (log_probs - torch.tensor(reply.log_probs)).abs().max().item()
+
+
+printed, count = json.loads(sys.argv[1]), int(sys.argv[2])
+result = eval(printed["its score"].removeprefix("print(")[:-2] + f", episodes={count})")
+episodes = sorted(result.episodes, key=lambda episode: int(episode.key))
+first = episodes[0]
+played = {
+    "metrics": result.metrics,
+    "rewards": [episode.reward for episode in episodes],
+    "actions": [[step.action for step in episode.steps] for episode in episodes],
+    "seen": [*(step.observation for step in first.steps[1:]), first.final_observation],
+    "seen_by_hand": play_by_hand(printed, first) if "each turn" in printed else None,
+    "transformers_gaps": [
+        measure_transformers_gap(file.parent) for file in Path("run/policy").rglob("tokenizer.json")
+    ],
+}
+Path("played.json").write_text(json.dumps(played))
