@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pz_agents.algorithms import ALGORITHMS, load_trainer
+from pz_agents.algorithms import ALGORITHMS, learns_from_rewards, load_trainer
 from pz_agents.methods import TEXT_PRIORZERO, TRAINER_PLACES, method_name
 from pz_agents.training.configure.origins import flatten_settings
 from pz_agents.training.settings import RunSettings, TrainSettings
@@ -77,6 +77,9 @@ def _find_reasons(values: Mapping[str, Any]) -> dict[str, str]:
     if module.rpartition(".")[2] in _WHOLE_EPISODES:
         names = ("advantages_over", "malformed_penalty")
         reasons |= dict.fromkeys(names, "as it compares no turns; take grpo or gigpo")
+    if not learns_from_rewards(values["algorithm"]):
+        names = ("reward_function", "reward_model")
+        reasons |= dict.fromkeys(names, "in its updates, and only reports that reward; take grpo")
     if values.get("root_policy") != "":  # it has no MCTS, or a user's root may read anything
         return reasons
     mode, noise = values["root"]["mode"], ("temperature", "root.noise_alpha")

@@ -152,3 +152,9 @@ def test_data_show_spells_out_what_the_locale_lacks(tmp_path):
     command = [sys.executable, "-c", main, "data", "show", tmp_path / "qa.csv"]
     shown = subprocess.check_output(command, env=os.environ | {"PYTHONIOENCODING": "latin-1"})
     assert rb"\u597d?" in shown
+
+
+@pytest.mark.parametrize("algorithm", ["sft", "distill", "grpo"])
+def test_unlearned_reward_function_is_named(algorithm):
+    remarks = " ".join(list_remarks(build(algorithm, reward_function="./pay.py:pay")))
+    assert ("ignores `reward_function`" in remarks) == (algorithm != "grpo")
