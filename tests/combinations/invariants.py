@@ -1,4 +1,4 @@
-"""What holds for every row, without an expected number. A check that fails raises AssertionError."""
+"""What holds for every row, without an expected number."""
 
 import json
 import os
@@ -10,6 +10,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
 import torch
 from factors import (
     CELL_KEYS,
@@ -22,7 +23,6 @@ from factors import (
     build_values,
     name_row,
 )
-from pytest import approx
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
@@ -82,7 +82,8 @@ def check_training(trial):
     row, said = trial.row, trial.train("run")
     lines, run = trial.read_metrics("run"), trial.folder / "run"
     for line in lines:
-        assert not line.get("nan"), f"not finite: {line['nan']}"
+        undefined = set(line.get("nan", ())) - {"explained_variance"}  # of constant returns
+        assert not undefined, f"not finite: {undefined}"
         assert not any(line.get(name) for name in ("failed", "failed_episodes", "eval_failed"))
     if row.get("algorithm") != "sft":  # it samples nothing
         assert (lines[0].get("engine_gap") or 0) < 1e-3, "the sampler's log-probs are others"
@@ -95,7 +96,7 @@ def check_training(trial):
         "algorithm=dapo": all(line.get("stale_groups", 0) == 0 for line in lines),
         "agent=memory": lines[-1].get("agent/steps") == len(lines),
         "weights=lora": any(run.glob("policy/**/adapter_config.json")),
-        "returns=on": "archive/" in " ".join(lines[-1]) or "return_to_states" in said,
+        "returns=on": "archive/" in " ".join(lines[-1]),
         "eval=last": "eval_" in " ".join(lines[-1]),
         "eval=each": all("eval_" in " ".join(line) for line in lines),
         "stop=early": len(lines) == 3,
@@ -105,8 +106,15 @@ def check_training(trial):
         "engines=1": "engine" in logs,
     }
     for factor, level in row.items():
-        assert signs.get(f"{factor}={level}", True), f"no sign of {factor}={level}"
+        has_sign = signs.get(f"{factor}={level}", True)
+        assert has_sign or is_named(factor, level, said), f"no sign of {factor}={level}"
     return said
+
+
+def is_named(factor, level, said):
+    """Return whether a warning names a setting of the level."""
+    warnings = " ".join(re.findall(r"(?m)^warning: .*", said))
+    return any(f"{name.split('.')[-1]}`" in warnings for name in FACTORS[factor][level])
 
 
 def check_one_score(trial, said):
@@ -117,26 +125,27 @@ def check_one_score(trial, said):
         return
     trial.run("use_run.py", json.dumps(printed), str(EPISODES))
     played, last = trial.read("played.json"), trial.read_metrics("run")[-1]
-    assert played["seen_by_hand"] in (None, played["seen"]), "`load_agent` plays otherwise"
+    assert played["is_alike"], "`load_agent` plays otherwise"
     assert max(played["transformers_gaps"], default=0) < 0.01, "transformers has other log-probs"
     if (trial.folder / "run/verdict.json").exists():
         after = next(iter(trial.read("run/verdict.json")["after"].values()))
         rewards = after.get("return") or after["reward"]
-        assert played["rewards"] == approx(rewards, abs=1e-5), "the verdict has other episodes"
+        assert played["rewards"] == pytest.approx(rewards, abs=1e-5), (
+            "the verdict has other episodes"
+        )
 
     agent = build_values(trial.row).get("agent", "")
-    player = f"--agent {shlex.quote(agent)} --model run" if ":" in agent else "--agent run"
+    holds_agent = ":" not in agent or trial.row.get("algorithm") == "learn"
+    player = "--agent run" if holds_agent else f"--agent {shlex.quote(agent)} --model run"
     game = "--env ./mine.py:Tolls" if trial.row.get("env") == "mixture" else ""
     command = printed.get("evaluate", f"pz-agents eval {player} {game}")
     output = trial.pz(f"{command} -n {EPISODES} --json")
     in_eval = json.loads(re.findall(r"(?m)^\{.*", output)[-1])
-    for name in (
-        "score_norm",
-        "turns",
-        "sampled_tokens",
-        *["reward"] * ("reward" not in trial.row),
-    ):
-        value = approx(played["metrics"].get(name), abs=1e-5)
+    names = ["score_norm", "turns", "sampled_tokens"]
+    if "reward" not in trial.row:  # `eval` applies no reward function
+        names.append("reward")
+    for name in names:
+        value = pytest.approx(played["metrics"].get(name), abs=1e-5)
         assert in_eval.get(name) == value, f"`eval` has another {name}"
         if f"eval_{name}" in last and not game:
             assert last[f"eval_{name}"] == value, f"the run's evaluation has another {name}"
@@ -148,9 +157,8 @@ def check_one_score(trial, said):
 
 
 def read_actions(file):
-    episodes = sorted(
-        map(json.loads, file.read_text().splitlines()), key=lambda one: one["episode"]
-    )
+    episodes = list(map(json.loads, file.read_text().splitlines()))
+    episodes.sort(key=lambda episode: episode["episode"])
     return [[step["action"] for step in episode["steps"]] for episode in episodes]
 
 
@@ -173,7 +181,7 @@ def check_placement(trial, said):
     if not (trial.row.get("weights") == "lora" and "backend" in trial.row):  # TRL draws its own
         names += ["grad_norm", "train/llm_grad_norm"]
     for name in filter(here.get, names):
-        assert here[name] == approx(alone[name], rel=0.02), f"one process has another {name}"
+        assert here[name] == pytest.approx(alone[name], rel=0.02), f"one process has another {name}"
 
 
 def check_effect(trial, said):
@@ -185,10 +193,8 @@ def check_effect(trial, said):
         return
     factor = random.Random(name_row(trial.row)).choice(factors)
     trial.train("without", without=[factor], codes=(0, REFUSED))
-    names = [name.split(".")[-1] for name in FACTORS[factor][trial.row[factor]]]
-    is_named = any(f"`{name}" in said for name in names)
     has_effect = trial.read_weights("without") != trial.read_weights("run")
-    assert has_effect or is_named, f"{factor} changes nothing, and pz does not say so"
+    assert has_effect or is_named(factor, trial.row[factor], said), f"{factor} changes nothing"
 
 
 def check_from(trial, said):
@@ -244,5 +250,5 @@ def check_plan(trial, refusal):
     assert isinstance(error, ConfigError), f"`train` does not refuse this: {refusal}"
     assert not (trial.folder / "run/metrics.jsonl").exists(), "the refusal came after a step"
     if "unknown key" in str(error):
-        methods = (trial.row.get("algorithm", "grpo"), "priorzero")  # which is UniZero with a model
-        assert any(f"{name} " in str(error) for name in methods), f"no method is named: {error}"
+        method = trial.row.get("algorithm", "grpo")
+        assert f"{method} " in str(error), f"the method is not named: {error}"

@@ -70,10 +70,8 @@ class StepCount:
 
 class Diarist(StepCount, ZeroShot):
     def act(self, turns):
-        dated = [
-            replace(turn, observation=f"Day {self.steps}. {turn.observation}") for turn in turns
-        ]
-        return super().act(dated)
+        day = f"Day {self.steps}. "
+        return super().act([replace(turn, observation=day + turn.observation) for turn in turns])
 
 
 def play_longer_each_step(context, tasks):
@@ -86,6 +84,4 @@ CURRICULUM = grpo.GRPO._replace(program=play_longer_each_step, state=StepCount)
 
 def reward(completion_ids):
     """Pay different replies differently, so that every algorithm has a gradient."""
-    return [
-        zlib.crc32(json.dumps(list(map(int, ids))).encode()) % 31 / 16 for ids in completion_ids
-    ]
+    return [zlib.crc32(str(list(ids)).encode()) % 31 / 16 for ids in completion_ids]

@@ -9,15 +9,18 @@ import pz_envs
 from pz_agents.models.protocol import GenerateRequest
 
 
-def play_by_hand(printed, episode):
+def is_played_alike_by_hand(printed, episode):
     names = {"pz_agents": pz_agents, "pz_envs": pz_envs}
     exec(printed["in Python"] + "\n" + printed["its game"], names)
     names["obs"], names["info"] = names["env"].reset(seed=episode.env_seed)
-    seen = []
-    for _ in episode.steps:
+    expected = [*(step.observation for step in episode.steps[1:]), episode.final_observation]
+    if episode.truncated == "stopped":  # the game never got the last action
+        expected.pop()
+    for observation in expected:
         exec(printed["each turn"], names)
-        seen.append(names["obs"])
-    return seen
+        if names["obs"] != observation:
+            return False
+    return True
 
 
 def measure_transformers_gap(folder):
@@ -40,13 +43,11 @@ def measure_transformers_gap(folder):
 printed, count = json.loads(sys.argv[1]), int(sys.argv[2])
 result = eval(printed["its score"].removeprefix("print(")[:-2] + f", episodes={count})")
 episodes = sorted(result.episodes, key=lambda episode: int(episode.key))
-first = episodes[0]
 played = {
     "metrics": result.metrics,
     "rewards": [episode.reward for episode in episodes],
     "actions": [[step.action for step in episode.steps] for episode in episodes],
-    "seen": [*(step.observation for step in first.steps[1:]), first.final_observation],
-    "seen_by_hand": play_by_hand(printed, first) if "each turn" in printed else None,
+    "is_alike": "each turn" not in printed or is_played_alike_by_hand(printed, episodes[0]),
     "transformers_gaps": [
         measure_transformers_gap(file.parent) for file in Path("run/policy").rglob("tokenizer.json")
     ],
