@@ -129,10 +129,8 @@ def check_one_score(trial, said):
     assert max(played["transformers_gaps"], default=0) < 0.01, "transformers has other log-probs"
     if (trial.folder / "run/verdict.json").exists():
         after = next(iter(trial.read("run/verdict.json")["after"].values()))
-        rewards = after.get("return") or after["reward"]
-        assert played["rewards"] == pytest.approx(rewards, abs=1e-5), (
-            "the verdict has other episodes"
-        )
+        rewards = pytest.approx(after.get("return") or after["reward"], abs=1e-5)
+        assert played["rewards"] == rewards, "the verdict has other episodes"
 
     agent = build_values(trial.row).get("agent", "")
     holds_agent = ":" not in agent or trial.row.get("algorithm") == "learn"
@@ -162,11 +160,16 @@ def read_actions(file):
     return [[step["action"] for step in episode["steps"]] for episode in episodes]
 
 
+def is_repeatable(row):
+    """Timing decides the groups of a stale step, and an engine's rounding in a narrow model."""
+    return "stale" not in row and not ("engines" in row and row.get("model") == "random")
+
+
 def check_resume(trial, said):
     """A run that is stopped and resumed ends with the same metrics and weights."""
     trial.train("resumed", codes=(TERMINATED,), STOP_AFTER="1")
     trial.train("resumed")
-    if "stale" not in trial.row:  # there, timing decides which groups a step takes
+    if is_repeatable(trial.row):
         assert trial.read_metrics("resumed") == trial.read_metrics("run"), "other metrics"
         assert trial.read_weights("resumed") == trial.read_weights("run"), "other weights"
 
@@ -215,7 +218,7 @@ def check_cell(trial, said):
     episodes = {file: file.read_text() for file in trial.folder.glob("cells/*/episodes.jsonl")}
     assert len(episodes) == (1 if level == "protocol" else 2), f"{len(episodes)} cells were played"
     [run] = trial.folder.glob("cells/*/train")
-    if level != "protocol" and "stale" not in trial.row:
+    if level != "protocol" and is_repeatable(trial.row):
         assert trial.read_weights(run) == trial.read_weights("run"), "the cell has other weights"
     trial.pz(f"pz-bench run --matrix {matrix} --runs cells --jobs 1")
     assert episodes == {file: file.read_text() for file in episodes}, "a cell was played again"

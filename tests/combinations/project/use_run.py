@@ -1,6 +1,7 @@
 """Runs the Python lines that `train` has printed, and writes what they played to a JSON file."""
 
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -53,3 +54,4 @@ played = {
     ],
 }
 Path("played.json").write_text(json.dumps(played))
+os._exit(0)  # as in launch.py
