@@ -43,8 +43,8 @@ class Options(grpo.Options):
     """What can be changed about DAPO, beside GRPO's options."""
 
     max_rounds: int = pydantic.Field(default=10, ge=1)
-    """Sampling rounds per step, at most; 1 turns dynamic sampling off. It is always 1 with a
-    `reward_function` or `reward_model`, which pay after the rounds are played."""
+    """Sampling rounds per step, at most; 1 turns dynamic sampling off. It is always 1 with
+    `return_to_states`, and with a `reward_function` or `reward_model`, which pay later."""
 
     when_short: Literal["train", "stop"] = "train"
     """After the last round, train on the groups there are, or end the run."""

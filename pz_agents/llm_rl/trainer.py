@@ -151,11 +151,14 @@ class LanguageModelTrainer(Trainer):
         """Set up what steps keep track of, and warn of settings that will not work well."""
         settings = self.settings
         self._has_own_rewards = bool(settings.reward_function or settings.reward_model)
-        if self._has_own_rewards and hasattr(self.collector.options, "max_rounds"):
+        has_one_round = self._has_own_rewards or settings.return_to_states
+        if has_one_round and hasattr(self.collector.options, "max_rounds"):
+            cause = "`reward_function` and `reward_model` pay after a step's episodes are played"
             _logger.warning(
-                "%s's dynamic sampling is off: `reward_function` and `reward_model` pay after a "
-                "step's episodes are played. Groups with equal rewards are left out, not replaced",
+                "%s's dynamic sampling is off: %s. Groups with equal rewards are left out, not "
+                "replaced",
                 settings.algorithm,
+                cause if self._has_own_rewards else "`return_to_states` chooses a step's groups",
             )
         if self.state and settings.batches_ahead:
             _logger.warning(

@@ -91,9 +91,10 @@ def check_training(trial):
         has_moved = any(line.get("grad_norm") for line in lines)
         assert has_moved != (NO_UPDATE in said), f"a gradient: {has_moved}, against its word"
     logs = " ".join(file.name for file in run.glob("logs/*"))
+    rounds = trial.read("run/config.json").get("options", {}).get("max_rounds", 1)
     signs = {
         "algorithm=own": lines[-1].get("state/steps") == len(lines),
-        "algorithm=dapo": all(line.get("stale_groups", 0) == 0 for line in lines),
+        "algorithm=dapo": rounds > 1 or "dynamic sampling is off" in said,
         "agent=memory": lines[-1].get("agent/steps") == len(lines),
         "weights=lora": any(run.glob("policy/**/adapter_config.json")),
         "returns=on": "archive/" in " ".join(lines[-1]),
@@ -187,6 +188,16 @@ def check_placement(trial, said):
         assert here[name] == pytest.approx(alone[name], rel=0.02), f"one process has another {name}"
 
 
+def check_dynamic_sampling(trial):
+    """DAPO replaces as many groups with staleness as without."""
+    one_round = ["reward", "returns"]  # with these it replaces none
+    runs = {"ahead": one_round, "in-turn": [*one_round, "stale"]}
+    for run, factors in runs.items():
+        trial.train(run, without=factors, codes=(TERMINATED,), STOP_AFTER="2")
+    ahead, in_turn = (trial.read_metrics(run)[0]["groups"] for run in runs)
+    assert ahead == in_turn, f"{ahead} groups, and {in_turn} without staleness"
+
+
 def check_effect(trial, said):
     """Without one of its settings the row learns otherwise, or pz has named that setting."""
     factors = [factor for factor in LEARNING if factor in trial.row]
@@ -237,6 +248,8 @@ NEXT_CHECKS = {
 def check_row(trial):
     said = check_training(trial)
     check_one_score(trial, said)
+    if trial.row.get("algorithm") == "dapo" and "stale" in trial.row:
+        check_dynamic_sampling(trial)
     NEXT_CHECKS[trial.row.get("then")](trial, said)
 
 
