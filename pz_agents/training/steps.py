@@ -152,8 +152,14 @@ class Steps:
     def _report_stop(self, reason: StopReason) -> None:
         settings, text = self.settings, f"stopped after step {self.done}"
         if reason == "early_stopping":
-            text = "stopped early after step %d: %s (`early_stopping=null` goes on)"
-            _logger.warning(text, self.done, settings.early_stopping)
+            rule = settings.early_stopping
+            _logger.warning(
+                "stopped early after step %d: the last %d values of `%s` brought no improvement "
+                "(`early_stopping=null` goes on)",
+                self.done,
+                rule.patience,
+                rule.metric,
+            )
         elif reason == "requested" and (file := self.folder / checkpoint.FINISH).exists():
             announce(f"{text}: the file {file} ends the run; delete it to train on")
         elif reason == "steps" and has_open_length(settings) and settings.stop_early:

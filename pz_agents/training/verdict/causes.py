@@ -77,7 +77,10 @@ def find_cause(
         return cause
     rising = None
     if thirds and thirds[2].exceeds(thirds[1]):
-        rising = Cause(f"The training reward was still rising, {_span(*thirds[1:])}.", more)
+        text = "The training reward was still rising"
+        if ending.reason == "early_stopping":
+            text = "The early stop may have come too soon: the last third of training still gained"
+        rising = Cause(f"{text}, {_span(*thirds[1:])}.", more)
     if not failed:
         return None if ending.reason == "converged" else rising
     if all(comparison.has_too_few_tasks for comparison in failed):
