@@ -124,6 +124,15 @@ def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:
     return [row for part in board.parts for row in part.rows] or board.rows
 
 
+def _name_share(names: Sequence[str], total: int) -> str:
+    """Return how many of ``total`` columns are meant, with their names if they are few."""
+    share = f"{len(names)} of {total} columns"
+    if not 0 < len(names) <= 2 * MOST_NAMES:
+        return share
+    named = listed(names, "columns", len(names))
+    return named if len(names) == total else f"{share} ({named})"
+
+
 def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool = True) -> list[str]:
     """Return the legend's sentences on these columns, and on the ``details`` beside scores."""
     shown = [score for column in columns for _, score in board.results(column)]
@@ -135,7 +144,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     searched = {s.environment for s in shown if s.searched is not None and not s.imagined_steps}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
     idle_names = [board.short_names[column.name] for column in columns if column.name in idle]
-    idle_games = listed(idle_names, "environments", 2 * MOST_NAMES) if idle else ""
+    idle_games = _name_share(idle_names, len(searched))
     remarks = (remark for remark in board.warnings if isinstance(remark, OtherDefaults))
     routes = [*dict.fromkeys(board.short_names[s.environment] for s in shown if s.learned_route)]
     route_games = listed(routes, "games") if routes else ""
