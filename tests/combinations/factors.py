@@ -24,7 +24,7 @@ FACTORS = {
     "algorithm": {
         **{name: {"algorithm": name} for name in ("opmd", "gigpo", "sft", "learn", *SEARCHES)},
         "dapo": {"algorithm": "dapo", "options.max_rounds": 3},
-        "distill": {"algorithm": "distill", "options.teacher_model": "mini-math"},
+        "distill": {"algorithm": "distill", "options.teacher_model": "./teacher"},
         "own": {"algorithm": "./mine.py:CURRICULUM"},
         "ppo": {"algorithm": "ppo", "options.critic_update_steps": 2},
         "r3l": {"algorithm": "r3l", "group_size": 3, "options.reflection_tokens": 24},

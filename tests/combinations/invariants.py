@@ -84,7 +84,8 @@ def check_training(trial):
     for line in lines:
         undefined = set(line.get("nan", ())) - {"explained_variance"}  # of constant returns
         assert not undefined, f"not finite: {undefined}"
-        assert not any(line.get(name) for name in ("failed", "failed_episodes", "eval_failed"))
+        failures = [line.get(name) for name in ("failed", "failed_episodes", "eval_failed")]
+        assert not any(failures), "episodes have failed"
     if row.get("algorithm") != "sft":  # it samples nothing
         assert (lines[0].get("engine_gap") or 0) < 1e-3, "the sampler's log-probs are others"
     if "grad_norm" in lines[-1]:
@@ -140,13 +141,15 @@ def check_one_score(trial, said):
     command = printed.get("evaluate", f"pz-agents eval {player} {game}")
     output = trial.pz(f"{command} -n {EPISODES} --json")
     in_eval = json.loads(re.findall(r"(?m)^\{.*", output)[-1])
+    # A mixture's evaluation has all its games, and that of `learn` has training tasks.
+    has_same_tasks = not game and trial.row.get("algorithm") != "learn"
     names = ["score_norm", "turns", "sampled_tokens"]
     if "reward" not in trial.row:  # `eval` applies no reward function
         names.append("reward")
     for name in names:
         value = pytest.approx(played["metrics"].get(name), abs=1e-5)
         assert in_eval.get(name) == value, f"`eval` has another {name}"
-        if f"eval_{name}" in last and not game:
+        if f"eval_{name}" in last and has_same_tasks:
             assert last[f"eval_{name}"] == value, f"the run's evaluation has another {name}"
 
     if "compare" in printed:

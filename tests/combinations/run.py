@@ -14,6 +14,7 @@ import itertools
 import logging
 import os
 import random
+import re
 import shutil
 import sys
 import tempfile
@@ -39,16 +40,18 @@ from pz_bench.runner.refusals import explain_refusal
 from pz_envs.errors import ConfigError
 from pz_envs.platforms import count_cores
 
+CONTEXT = re.compile(r'("max_position_embeddings"|"model_max_length"): \d+')
+
 
 def write_project(folder):
-    """Write the user's files. The random model is `tiny`, with room for long prompts."""
+    """Write the user's files. Two bundled models are among them, with room for long prompts."""
     shutil.copytree(HERE / "project", folder)
     sums = "".join(f"What is {number} + 1?,{number + 1}\n" for number in range(60))
     (folder / "sums.csv").write_text(f"question,answer\n{sums}")
-    pz_agents.load_model("tiny").save(folder / "random-weights")
-    for name in ("config.json", "tokenizer_config.json"):
-        file = folder / "random-weights" / name
-        file.write_text(file.read_text().replace(": 768", ": 8192"))
+    for name, spec in {"random-weights": "tiny", "teacher": "mini-math"}.items():
+        pz_agents.load_model(spec).save(folder / name)
+        for file in (folder / name).glob("*config.json"):
+            file.write_text(CONTEXT.sub(r"\1: 8192", file.read_text()))
 
 
 def find_refusal(row):
