@@ -216,7 +216,8 @@ def check_effect(trial, said):
 
 def check_from(trial, said):
     """Another run begins with this one's weights."""
-    row = {name: trial.row[name] for name in ("env", "agent", "preset") if name in trial.row}
+    kept = trial.row.keys() & {"env", "agent", "choose", "preset"}
+    row = {factor: trial.row[factor] for factor in kept}
     if trial.row.get("algorithm") in (*SEARCHES, "learn"):
         row = trial.row
     values = build_values(row) | {"steps": 1}
