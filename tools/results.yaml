@@ -86,9 +86,8 @@ summaries:
       en: |
         [On real math](leaderboards/real-math.md), without training, SmolLM2-1.7B solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % of GSM8K and {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} % of MATH-500, in line with its published scores.
         It solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} % of DAPO-Math, where always answering "1" earns {most frequent answer @ DAPO-Math} %.
-        These scores have the grader of 0.11.0, which could pay a cut reply for its last line.
       zh: |
-        [在真实的数学题上](leaderboards/real-math.md)，未经训练的 SmolLM2-1.7B 解出 GSM8K 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % 和 MATH-500 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} %，与已发表的分数一致。在 DAPO-Math 上它解出 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} %，而总是回答“1”可得 {most frequent answer @ DAPO-Math} %。这些分数来自 0.11.0 的判分器，它可能因被截断回复的最后一行而给分。
+        [在真实的数学题上](leaderboards/real-math.md)，未经训练的 SmolLM2-1.7B 解出 GSM8K 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % 和 MATH-500 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} %，与已发表的分数一致。在 DAPO-Math 上它解出 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} %，而总是回答“1”可得 {most frequent answer @ DAPO-Math} %。
   - suite: from-rewards
     page: docs/results.md
     text:

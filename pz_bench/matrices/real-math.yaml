@@ -1,4 +1,4 @@
-# Two pretrained models answer real math problems, without training. About 1.5 core-hours.
+# Two pretrained models answer real math problems, without training. 0.5 to 1.5 core-hours.
 #   pz-envs data get math
 #   pz-bench run --matrix real-math
 name: real-math
