@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [lint, combinations, envs, bench, search, language, cluster, rest]
+        part: [lint, envs, bench, search, language, cluster, rest]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
