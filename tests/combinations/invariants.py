@@ -59,6 +59,12 @@ class Trial:
         values = build_values({name: self.row[name] for name in self.row if name not in without})
         return self.pz(f"pz-agents train --config {self.write(out, values)} --out {out}", **options)
 
+    def take_first_step(self, without):
+        """Return the first step's metrics in a run without these factors."""
+        out = "-".join(["without", *without])
+        self.train(out, without, codes=(TERMINATED,), STOP_AFTER="2")
+        return self.read_metrics(out)[0]
+
     def write(self, name, values):
         (self.folder / f"{name}.json").write_text(json.dumps(values))
         return f"{name}.json"
@@ -182,8 +188,9 @@ def check_placement(trial, said):
     """One process takes the first step as several do."""
     if trial.row.keys().isdisjoint(PLACEMENT):
         return
-    trial.train("alone", without=PLACEMENT, codes=(TERMINATED,), STOP_AFTER="2")
-    here, alone = trial.read_metrics("run")[0], trial.read_metrics("alone")[0]
+    here, alone = trial.read_metrics("run")[0], trial.take_first_step([*PLACEMENT, "stale"])
+    if "stale" in trial.row:  # there, the quicker worker decides a step's groups
+        here = trial.take_first_step(["stale"])
     names = ["reward", "sampled_tokens", "played_turns"]
     if not (trial.row.get("weights") == "lora" and "backend" in trial.row):  # TRL draws its own
         names += ["grad_norm", "train/llm_grad_norm"]
@@ -193,11 +200,10 @@ def check_placement(trial, said):
 
 def check_dynamic_sampling(trial):
     """DAPO replaces as many groups with staleness as without."""
-    one_round = ["reward", "returns"]  # with these it replaces none
-    runs = {"ahead": one_round, "in-turn": [*one_round, "stale"]}
-    for run, factors in runs.items():
-        trial.train(run, without=factors, codes=(TERMINATED,), STOP_AFTER="2")
-    ahead, in_turn = (trial.read_metrics(run)[0]["groups"] for run in runs)
+    trial = Trial(trial.row | {"env": "countdown"}, trial.folder)  # where nearly all groups tie
+    without = [*PLACEMENT, "reward", "returns"]  # with the last two it replaces none
+    ahead = trial.take_first_step(without)["groups"]
+    in_turn = trial.take_first_step([*without, "stale"])["groups"]
     assert ahead == in_turn, f"{ahead} groups, and {in_turn} without staleness"
 
 

@@ -101,7 +101,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("named", nargs="*", help="rows to train in place of an array")
     parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--rows", type=int, default=35, help="the array ends after so many")
+    parser.add_argument("--rows", type=int, default=26, help="the array ends after so many")
     parser.add_argument("--jobs", type=int, default=count_cores())
     arguments = parser.parse_args()
     os.environ["COLUMNS"] = "400"
