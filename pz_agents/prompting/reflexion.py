@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import itertools
 import logging
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
-from functools import partial
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from pz_agents._user_code import describe_error
-from pz_agents.errors import ModelError
 from pz_agents.models.protocol import Completion, LanguageModel, counted
-from pz_agents.models.throttle import MAX_LIMIT
+from pz_agents.models.records import collect_records
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template
 from pz_agents.prompting.reflection import sample_reflections
@@ -23,7 +19,7 @@ from pz_agents.rollout.request_log import add_requests
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Ids, Step, Trajectory, Turn
 from pz_envs._thoughts import drop_thoughts
-from pz_envs.errors import ConfigError, InfraError
+from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
 
 _RETRY_SYSTEM = """\
@@ -94,7 +90,8 @@ class Reflexion(CallableAgent):
         for name, value in numbers.items():
             if value < 1:
                 raise ConfigError(f"{name}={value}: allowed are 1 and above")
-        self._player = _Retrier(model, temperature, max_new_tokens, template, history, top_p, top_k)
+        settings = (temperature, max_new_tokens, template, history, top_p, top_k)
+        self._player = _Retrier(self._reflect, model, *settings)
         self._attempts = attempts
         self._memory = memory
         self._reflection_tokens = min(reflection_tokens, model.max_context // 4)
@@ -107,7 +104,6 @@ class Reflexion(CallableAgent):
     def end(self, trajectory: Trajectory) -> None:
         """Forget the episode."""
         self._player.end(trajectory)
-        self._player.rules.pop(trajectory.key, None)
 
     def play_episodes(
         self,
@@ -121,76 +117,46 @@ class Reflexion(CallableAgent):
     ) -> Iterator[Trajectory]:
         """Yield one trajectory a spec, of all its attempts; see ``run_episodes``.
 
-        Its ``limits`` hold for each attempt. ``concurrency`` episodes are played at a time, each
-        round of attempts to its end.
+        Its ``limits`` hold for each attempt. A retry takes the place of the attempt that failed,
+        and reflects in its first turn, so it waits for no other episode.
         """
-        waiting = iter(specs)
-        while batch := list(itertools.islice(waiting, concurrency or MAX_LIMIT)):
-            tried: dict[str, list[Trajectory]] = {spec.key: [] for spec in batch}
-            lessons: dict[str, list[_Lesson]] = {spec.key: [] for spec in batch}
-            left = {spec.key: spec for spec in batch}
-            for attempt in range(self._attempts):
-                names = {f"{key}/attempt-{attempt}" if attempt else key: key for key in left}
-                self._player.memories = {
-                    name: self._memory_text(lessons[key]) for name, key in names.items() if attempt
-                }
-                played = run_episodes(
-                    self._player,
-                    [
-                        replace(left[key], key=name, attempt=left[key].attempt + attempt)
-                        for name, key in names.items()
-                    ],
-                    make_env=make_env,
-                    limits=limits,
-                    seed=seed,
-                    concurrency=concurrency,
-                    **options,
-                )
-                for trajectory in played:
-                    key = names[trajectory.key]
-                    tried[key].append(trajectory)
-                    over = trajectory.success or trajectory.status == "failed"
-                    if over or attempt == self._attempts - 1:
-                        yield _join_attempts(left.pop(key), tried[key], lessons[key])
-                if not left:
-                    break
-                reflections = self._reflect([tried[key][-1] for key in left], seed)
-                for key, lesson in zip(list(left), reflections, strict=True):
-                    if isinstance(lesson, ModelError):
-                        yield _fail(_join_attempts(left.pop(key), tried[key], lessons[key]), lesson)
-                    else:
-                        lessons[key].append(lesson)
-            self._player.rules.clear()
+        queue = _Attempts(specs, seed)
+        self._player.instances = queue.instances
+        while True:  # a rollout that has postponed an episode takes no later retries
+            for trajectory in run_episodes(
+                self._player,
+                queue,
+                make_env=make_env,
+                limits=limits,
+                seed=seed,
+                concurrency=concurrency,
+                **options,
+            ):
+                instance = queue.instances.pop(trajectory.key)
+                instance.tried.append(trajectory)
+                is_over = trajectory.success or trajectory.status == "failed"
+                if is_over or len(instance.tried) == self._attempts:
+                    yield _join_attempts(instance.spec, instance.tried, instance.lessons)
+                else:
+                    queue.retries.append(instance)
+            if not queue.retries:
+                return
 
-    def _reflect(self, failed: Sequence[Trajectory], seed: int) -> Sequence[_Lesson | ModelError]:
-        """Return a lesson from each attempt, or the error of its request."""
-        fit = getattr(self._player.model, "fit_context", None)
-        if fit is None:
-            return self._sample_lessons(failed, seed)
-
-        def ask(attempt: Trajectory) -> _Lesson | ModelError:  # a server may fail any one request
-            try:
-                lesson: _Lesson = fit(partial(self._sample_lessons, [attempt], seed))[0]
-            except InfraError:
-                raise
-            except ModelError as error:
-                return error
-            return lesson
-
-        with ThreadPoolExecutor(len(failed)) as pool:
-            return list(pool.map(ask, failed))
-
-    def _sample_lessons(self, failed: Sequence[Trajectory], seed: int) -> list[_Lesson]:
-        """Return a lesson from each attempt, all sampled in one call."""
-        lessons = sample_reflections(
-            self._player.model,
-            [(item, self._player.rules.get(item.key, "")) for item in failed],
-            [derive_seed(seed, "reflexion", item.key) for item in failed],
-            max_new_tokens=self._reflection_tokens,
-            temperature=self._temperature,
-            requests=(_RETRY_SYSTEM, _SHORT_RETRY_SYSTEM, ""),
-            ask=_RETRY_ASK,
-        )
+    def _reflect(self, failed: Sequence[_Instance]) -> None:
+        """Give each instance a lesson from its last attempt, all sampled in one call."""
+        with collect_records(from_threads=False):  # `_join_attempts` stores them, not the turn
+            lessons = sample_reflections(
+                self._player.model,
+                [(item.tried[-1], item.rules) for item in failed],
+                [derive_seed(item.seed, "reflexion", item.tried[-1].key) for item in failed],
+                max_new_tokens=self._reflection_tokens,
+                temperature=self._temperature,
+                requests=(_RETRY_SYSTEM, _SHORT_RETRY_SYSTEM, ""),
+                ask=_RETRY_ASK,
+            )
+        for instance, lesson in zip(failed, lessons, strict=True):
+            instance.lessons.append(lesson)
+            instance.memory = self._memory_text(instance.lessons)
         if not self._has_warned and any(reply.finish == "length" for _, reply in lessons):
             self._has_warned = True
             _logger.warning(
@@ -198,7 +164,6 @@ class Reflexion(CallableAgent):
                 "their own limit: raise the agent's `reflection_tokens`, not `max_new_tokens`",
                 self._reflection_tokens,
             )
-        return lessons
 
     def _memory_text(self, lessons: Sequence[_Lesson]) -> str:
         newest = lessons[-self._memory :]
@@ -210,27 +175,55 @@ _Lesson = tuple[Ids, Completion]
 """The prompt that asked for a reflection, and the reflection."""
 
 
+@dataclass
+class _Instance:
+    """An episode under way: its finished attempts, and what they taught."""
+
+    spec: EpisodeSpec
+    seed: int
+    tried: list[Trajectory] = field(default_factory=list)
+    lessons: list[_Lesson] = field(default_factory=list)
+    rules: str = ""
+    memory: str = ""
+
+
+class _Attempts(Iterator[EpisodeSpec]):
+    """The attempts that may begin, retries first. It has more again once a retry is added."""
+
+    def __init__(self, specs: Iterable[EpisodeSpec], seed: int) -> None:
+        self._untried = (_Instance(spec, seed) for spec in specs)
+        self.retries: deque[_Instance] = deque()
+        self.instances: dict[str, _Instance] = {}  # by the key of the attempt that is played
+
+    def __next__(self) -> EpisodeSpec:
+        instance = self.retries.popleft() if self.retries else next(self._untried)
+        spec, number = instance.spec, len(instance.tried)
+        key = f"{spec.key}/attempt-{number}" if number else spec.key
+        self.instances[key] = instance
+        return replace(spec, key=key, attempt=spec.attempt + number)
+
+
 class _Retrier(ZeroShot):
-    """Plays with what earlier attempts taught, by the episode's key; keeps each one's rules."""
+    """Reflects before a retry's first move, and plays with what earlier attempts taught."""
 
     _interleaves = True
 
-    def __init__(self, model: LanguageModel, *settings: Any) -> None:
-        super().__init__(model, *settings)
-        self.memories: Mapping[str, str] = {}
-        self.rules: dict[str, str] = {}
+    def __init__(self, reflect: Callable[[Sequence[_Instance]], None], *settings: Any) -> None:
+        super().__init__(*settings)
+        self._reflect = reflect
+        self.instances: dict[str, _Instance] = {}
+
+    def act(self, turns: Sequence[Turn]) -> list[Action]:
+        instances = filter(None, (self.instances.get(turn.episode.key) for turn in turns))
+        if failed := [item for item in instances if len(item.lessons) < len(item.tried)]:
+            self._reflect(failed)
+        return super().act(turns)
 
     def _template_for(self, turn: Turn) -> Template:
-        key = turn.episode.key
-        self.rules[key] = str(turn.info.get("instruction", ""))
-        return self._guided_template(self.memories[key]) if key in self.memories else self.template
-
-
-def _fail(episode: Trajectory, error: ModelError) -> Trajectory:
-    """Return an episode as one that has failed, since its reflection got no reply."""
-    notes = add_requests({}, [error.record]) if error.record else None
-    failed = replace(episode, status="failed", score_norm=0.0, failure=error.failure)
-    return replace(failed, error=describe_error(error), error_notes=notes)
+        if (instance := self.instances.get(turn.episode.key)) is None:
+            return self.template
+        instance.rules = str(turn.info.get("instruction", ""))
+        return self._guided_template(instance.memory) if instance.memory else self.template
 
 
 def _join_attempts(

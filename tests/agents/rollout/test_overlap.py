@@ -116,6 +116,16 @@ def test_slow_reply_delays_no_other_episode(name, is_trained):
     assert not describe_change(agent)
 
 
+@pytest.mark.parametrize("concurrency", [None, 2])
+def test_slow_reply_delays_no_retry(concurrency):
+    hold = FirstCallWaits()
+    with CrowdedServer(hold=hold) as server:
+        agent = load_agent("reflexion", model=load_model(f"{server.spec}?context=4096"))
+        played = play(agent, turns=1, concurrency=concurrency)
+    assert hold.was_overtaken
+    assert [len(episode.steps) for episode in played] == [3] * 4
+
+
 @pytest.mark.parametrize("kind", [OwnAct, CountsEnds, CountsStarts, WrapsModel])
 def test_subclass_with_its_own_code_stays_in_order(kind):
     model = load_model(NO_SERVER)
