@@ -9,6 +9,7 @@ from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, imitates, learns_from_rewards
 from pz_agents.methods import LEARN
+from pz_agents.models._recipes import FRESH
 from pz_agents.training._run_files import read_json
 from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_agents.training.inputs import list_models
@@ -30,11 +31,13 @@ class Advice:
     Attributes:
         lists_commands: whether the environment lists its admissible commands; None: not known.
         rebuilds_start: whether the finished run can play its start again.
+        starts_fresh: whether the run's language model begins with random weights.
     """
 
     def __init__(self, settings: Any = None, folder: Path | None = None) -> None:
         self._settings, self._folder = settings, folder
         self.rebuilds_start = False
+        self.starts_fresh = getattr(settings, "model", None) == FRESH
         self.lists_commands: bool | None = None
         if getattr(settings, "datasets", ()) or _never_lists(getattr(settings, "env", "")):
             self.lists_commands = False

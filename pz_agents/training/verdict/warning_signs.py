@@ -187,6 +187,9 @@ class Warnings:
             return cause, self._advice.for_invalid_actions()
         if (reward := self._mean("reward")) > 0:
             return f"They earn {reward:.3g} on average", "Pay better attempts more than worse ones"
+        if self._advice.starts_fresh:
+            cause = "A fresh model begins with random play, which seldom wins here"
+            return cause, "A few wins can be enough, so let it train until the verdict"
         return "The tasks are too hard for this model", self._advice.for_hard_tasks()
 
     def _explain_equal_attempts(self, success: float = 0.0) -> str:

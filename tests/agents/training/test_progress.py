@@ -257,3 +257,10 @@ def test_warm_start_run_prints_what_changed(capsys, monkeypatch):
 )
 def test_unchanged_step_keeps_its_line(metrics, seconds, capsys, monkeypatch):
     assert len(print_steps([{"success": 0.5} | metrics] * 5, capsys, monkeypatch, seconds)) == 5
+
+
+def test_fresh_model_is_given_time_for_its_first_wins(caplog):
+    settings = settings_of({"algorithm": "grpo", "env": LINE, "model": "recipe:fresh"})
+    Warnings(advice=Advice(settings)).observe(NO_SIGNAL)
+    assert "let it train" in caplog.text
+    assert "planner" not in caplog.text
