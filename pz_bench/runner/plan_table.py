@@ -231,7 +231,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         fit = sum(line.job.fits for line in cells)
         rows.append(
             f"on {node.machine}: {fit} of {len(cells)} cells fit, and take "
-            f"{sums['node_hours']:,.1f} hours; disk: {size_text(sums['peak_bytes'])} at most, "
+            f"{_spell_hours(sums['node_hours'])}; disk: {size_text(sums['peak_bytes'])} at most, "
             f"{size_text(sums['kept_bytes'])} at the end, {size_text(store.free_bytes(runs))} free"
         )
         if sums["peak_bytes"] > store.free_bytes(runs):
@@ -239,7 +239,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     if spread := [line.estimate for line in cells if line.job.trains and line.estimate.gpus > 1]:
         rows.append(
             f"{len(spread)} cells train on several GPUs and are then evaluated on one, which takes "
-            f"up to {max(guess.evaluation_hours for guess in spread):,.1f} hours a cell"
+            f"up to {_spell_hours(max(guess.evaluation_hours for guess in spread))} a cell"
         )
     plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
     if slow := [plan for plan in plans if not plan.settings.engines and not plan.settings.choose]:
@@ -459,6 +459,10 @@ def _count_text(number: float) -> str:
         if number >= size:
             return f"{number / size:.3g}{unit}"
     return f"{number:.0f}"
+
+
+def _spell_hours(hours: float) -> str:
+    return f"{hours:,.1f} hours" if hours >= 1 else f"{hours * 60:.1f} minutes"
 
 
 def _hours_text(guess: Estimate) -> str:

@@ -21,6 +21,8 @@ from pz_agents.learner.episode_size import measure_episode
 from pz_agents.learner.memory import PromptTokens
 from pz_agents.llm_rl.stand_in import StandIn
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
+from pz_agents.models.openai import parse_spec
+from pz_agents.models.openai.context import Estimate
 from pz_agents.models.protocol import ChatModel, Completion
 from pz_agents.priorzero.prior import PRIORS
 from pz_agents.priorzero.settings import GuidedSettings
@@ -43,8 +45,6 @@ _MAX_GAMES = 12
 
 _BYTES_PER_TOKEN = 4
 """Of an API model, whose tokenizer is not known."""
-
-_API_CONTEXT = 128_000
 
 
 def measure_games(jobs: Sequence[Job]) -> list[str]:
@@ -132,7 +132,8 @@ def _load_stand_in(name: str) -> Any:
     if not name.startswith("openai:"):
         return StandIn(name)
     model: Any = ChatModel(name, ByteTokenizer())
-    model.max_context = _API_CONTEXT * _BYTES_PER_TOKEN
+    _, _, settings = parse_spec(name)
+    model.max_context = Estimate(settings.context).ids * _BYTES_PER_TOKEN
     return model
 
 

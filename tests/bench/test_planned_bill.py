@@ -157,3 +157,10 @@ def test_advice_comes_before_the_first_request(capsys):
     assert not server.seen
     assert "agent_kwargs.template=native" in advice
     assert "agent_kwargs.reflection_tokens=4096" in advice
+
+
+@pytest.mark.slow
+def test_prompts_fit_the_bills_context(capsys):
+    words = ["-a", "zeroshot", "-e", "pz/Sokoban-v0", "--model", f"{API}?context=400"]
+    assert main(["plan", *words]) == 0
+    assert re.search(r"Sokoban [\d,]+ to 400\n", capsys.readouterr().out)
