@@ -37,7 +37,7 @@ def estimate_episode(settings: TrainSettings, prompts: PromptTokens | None) -> E
 
 
 def measure_episode(settings: TrainSettings, prompts: PromptTokens | None) -> EpisodeTokens | None:
-    """Return what the probe shows of an episode of chosen commands; None for any other run."""
+    """Return the tokens of a probed episode; None unless the model chooses listed commands."""
     from pz_agents.prompting.conversation import TEMPLATES, system_text, user_text
     from pz_agents.training.configure.env_probe import probe_environment
 

@@ -169,7 +169,7 @@ def _list_tables(board: Leaderboard) -> Iterator[str]:
 
 
 def _write_caption(board: Leaderboard, title: str, columns: Sequence[Environment]) -> str:
-    """Return what a table of scores measures, behind its title unless that only names it."""
+    """Return a table's caption: its metric, games and seeds, after a title that adds to them."""
     metrics = " and ".join(dict.fromkeys(metric_name(column).lower() for column in columns))
     names = listed([column.heading for column in columns], "environments")
     text = f"{metrics.capitalize()} on {names}"
