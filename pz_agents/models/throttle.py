@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from pz_envs.errors import ConfigError
 
-FIRST_LIMIT, MAX_LIMIT = 16, 256
+FIRST_LIMIT, MAX_LIMIT = 16, 512
 OVERLOADED = frozenset({408, 429, 502, 503, 504, 529})
 """The HTTP statuses with which a server says that it has too much to do."""
 
