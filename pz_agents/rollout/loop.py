@@ -54,6 +54,7 @@ from pz_agents.rollout.turn_requests import TurnRequests
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
 from pz_envs.foreign import FullError
+from pz_envs.platforms import raise_open_file_limit
 
 __all__ = ["EpisodeSpec", "Limits", "MakeEnv", "run_episodes"]
 
@@ -195,6 +196,7 @@ class _Rollout:
         self._threads: Interleaver | None = None
         if overlap.in_threads and not self.together:
             self._threads = Interleaver(lambda: self._outbox.put(None))
+            raise_open_file_limit()  # an agent's own client opens a connection for each call
         most_asked = getattr(overlap.model, "concurrent_requests", self.concurrency)
         self._throttle = overlap.throttle or Throttle(most_asked)
         self._waits = WaitWatch() if overlap.gets_hint and not self.together else None

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import resource
 import sqlite3
 import threading
 import time
@@ -16,7 +17,7 @@ from pz_agents.algorithms.gigpo import StateRecorder
 from pz_agents.errors import FailureBudgetError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.scripted import ScriptedModel
-from pz_agents.models.throttle import FIRST_LIMIT
+from pz_agents.models.throttle import FIRST_LIMIT, MAX_LIMIT
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout import EpisodeSpec, Limits, loop, overlap, run_episodes
 from pz_agents.rollout.overlap import SLOW_AGENT, choose_concurrency, find_overlap
@@ -197,6 +198,20 @@ def test_function_is_called_again_after_a_rate_limit(monkeypatch):
 
     function.concurrent_calls = True
     assert len(play(wrap_function(function), episodes=1)[0].steps) == 3
+
+
+def test_own_client_gets_room_for_its_connections():
+    def function(observation, info):
+        return "wait"
+
+    function.concurrent_calls = True
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (MAX_LIMIT, limits[1]))
+    try:
+        play(wrap_function(function), episodes=1)
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] > MAX_LIMIT
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
 @pytest.mark.parametrize("has_memory", [True, False])
