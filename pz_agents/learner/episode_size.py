@@ -11,7 +11,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptTokens
-from pz_agents.models._recipes import FRESH
+from pz_agents.models._recipes import is_fresh
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.training.settings import TrainSettings
 
@@ -51,7 +51,8 @@ def measure_episode(settings: TrainSettings, prompts: PromptTokens | None) -> Ep
 
     turns = min(probe.random_turns or settings.max_turns, settings.max_turns)
     if prompts is None:
-        usual = TEMPLATES["brief" if settings.model in (*PRETRAINED, FRESH) else "chat"]
+        is_small = settings.model in PRETRAINED or is_fresh(settings.model)
+        usual = TEMPLATES["brief" if is_small else "chat"]
         template = TEMPLATES.get(settings.template or "", usual)
         states = zip(probe.observations, probe.lists, strict=True)
         message = round(fmean(_count_tokens(user_text(template, *state)) for state in states))

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.llm_rl.environments import list_environments
-from pz_agents.models._recipes import FRESH, find_recipe_model
+from pz_agents.models._recipes import FRESH, find_recipe_model, is_fresh
 from pz_agents.training import checkpoint
 from pz_agents.training.settings import TrainSettings
 from pz_envs._caching import build_once
@@ -20,13 +20,13 @@ from pz_envs._caching import build_once
 
 def resolve_fresh_model(settings: TrainSettings, run: Path) -> TrainSettings:
     """Return ``settings`` with the folder of the run's fresh model as `model`, if it has one."""
-    if settings.model != FRESH or settings.datasets:
+    if not is_fresh(settings.model) or settings.datasets:
         return settings
     folder = run.resolve() / checkpoint.FRESH_MODEL
     model: Any = find_recipe_model(FRESH)
     games = list_environments(settings)
     build_once(folder, Path.is_dir, partial(model.make_for, games=games, seed=settings.seed))
-    return settings.model_copy(update={"model": str(folder)})
+    return settings.model_copy(update={"model": f"{folder}{settings.model.removeprefix(FRESH)}"})
 
 
 def drop_unused_fresh_model(run: Path) -> None:

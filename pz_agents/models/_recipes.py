@@ -32,6 +32,11 @@ class RecipeModel(Protocol):
         ...
 
 
+def is_fresh(spec: str | None) -> bool:
+    """Return whether ``spec`` names the fresh model, with or without options."""
+    return (spec or "").partition("?")[0] == FRESH
+
+
 def find_recipe_model(spec: str | None) -> RecipeModel | None:
     """Return the model that ``spec`` names by its recipe, without building it; else None.
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from pz_agents.algorithms import base_name, imitates, learns_from_rewards, load_algorithm
 from pz_agents.errors import ModelError
 from pz_agents.models import check_model
-from pz_agents.models._recipes import FRESH
+from pz_agents.models._recipes import FRESH, is_fresh
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.policy_records.runs import read_run_settings
@@ -134,8 +134,8 @@ def recommend(
     lists_commands = bool(games) and all(game.lists_commands for game in traits)
     if not trainer and lists_commands:
         is_open = not (model or start.match or start.learns_route) and stored_model in ("", FRESH)
-        if model == FRESH or (is_open and _suits_fresh_model(given)):
-            start = _start_fresh(given)
+        if is_fresh(model) or (is_open and _suits_fresh_model(given)):
+            start = _start_fresh(model or FRESH, given)
     is_warm = route.has_warm_start
     if is_warm:
         model = route.pupil
@@ -184,7 +184,7 @@ def _suits_fresh_model(given: Mapping[str, Any]) -> bool:
     return is_usual and chooses and learns_from_rewards(str(given.get("algorithm", "grpo")))
 
 
-def _start_fresh(given: Mapping[str, Any]) -> Start:
+def _start_fresh(model: str, given: Mapping[str, Any]) -> Start:
     """Return the start of a fresh model, with as many steps as its turns allow."""
     values, probe = _read_rl("fresh", given), probe_environment(*list_games(given, "")[0])
     limit = int(given.get("max_turns") or choose_turn_limit(probe))
@@ -199,7 +199,7 @@ def _start_fresh(given: Mapping[str, Any]) -> Start:
         values["options"]["success_advantage"] = None
     if "steps" in given:
         del values["early_stopping"]
-    return Start(FRESH, rl=values, is_new=True)
+    return Start(model, rl=values, is_new=True)
 
 
 def _read_rl(name: str, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -244,7 +244,7 @@ def _limit_turns(
     elif "max_turns" not in given and len(games) == 1 and (turns := find_declared_limit(*games[0])):
         yield explain("the game's own limit", {"max_turns": turns})
     elif (
-        (is_warm or trainer in _MCTS or model == FRESH)
+        (is_warm or trainer in _MCTS or is_fresh(model))
         and not is_fixed
         and "max_turns" not in given
     ):
@@ -253,7 +253,7 @@ def _limit_turns(
             for game in games
         )
         yield explain(REASONS["max_turns"], {"max_turns": turns})
-    elif (start.learns_route or model == FRESH) and "max_turns" not in given:
+    elif (start.learns_route or is_fresh(model)) and "max_turns" not in given:
         yield explain("the game's own limit", {"max_turns": probe_environment(*games[0]).limit})
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, imitates, learns_from_rewards
 from pz_agents.methods import LEARN
-from pz_agents.models._recipes import FRESH
+from pz_agents.models._recipes import is_fresh
 from pz_agents.training._run_files import read_json
 from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_agents.training.inputs import list_models
@@ -37,7 +37,7 @@ class Advice:
     def __init__(self, settings: Any = None, folder: Path | None = None) -> None:
         self._settings, self._folder = settings, folder
         self.rebuilds_start = False
-        self.starts_fresh = getattr(settings, "model", None) == FRESH
+        self.starts_fresh = is_fresh(getattr(settings, "model", None))
         self.lists_commands: bool | None = None
         if getattr(settings, "datasets", ()) or _never_lists(getattr(settings, "env", "")):
             self.lists_commands = False

@@ -13,6 +13,7 @@ from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.training_time import estimate_run
 from pz_agents.learner.uniform_kl import kl_from_uniform
 from pz_agents.llm_rl.checks import check_conflicts
+from pz_agents.llm_rl.fresh_start import resolve_fresh_model
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
 from pz_agents.training.configure.loading import build_settings
@@ -73,6 +74,13 @@ def test_other_runs_keep_the_bundled_model(given):
 
 def test_named_fresh_model_gets_its_settings_in_any_game():
     assert build(env="pz/Sokoban-v0", model=FRESH).optimizer == "muon"
+
+
+def test_fresh_model_with_an_option_gets_the_games_words(tmp_path):
+    settings = build(model=f"{FRESH}?chat_template=qwen2_5")
+    assert settings.optimizer == "muon"
+    model = resolve_fresh_model(settings, tmp_path).model
+    assert model == f"{tmp_path.resolve()}/fresh-model?chat_template=qwen2_5"
 
 
 def test_given_steps_are_all_taken():
