@@ -55,8 +55,9 @@ class Trial:
     def pz(self, line, **options):
         return self.run("launch.py", *shlex.split(line), **options)
 
-    def train(self, out, without=(), **options):
+    def train(self, out, without=(), seed=0, **options):
         values = build_values({name: self.row[name] for name in self.row if name not in without})
+        values |= {"seed": seed} if seed else {}
         return self.pz(f"pz-agents train --config {self.write(out, values)} --out {out}", **options)
 
     def take_first_step(self, without):
@@ -211,13 +212,22 @@ def check_effect(trial, said):
     """Without one of its settings the row learns otherwise, or pz has named that setting."""
     factors = [factor for factor in LEARNING if factor in trial.row]
     if trial.row.get("env") in ("math", "countdown", "file"):  # they list no commands
-        factors = [factor for factor in factors if factor != "choose"]
+        # In their one turn, `react` also replaces all in which templates differ.
+        idle = ("choose", "template") if trial.row.get("agent") == "react" else ("choose",)
+        factors = [factor for factor in factors if factor not in idle]
     if not factors or NO_UPDATE in said or trial.row.get("algorithm") == "learn":
         return
     factor = random.Random(name_row(trial.row)).choice(factors)
-    trial.train("without", without=[factor], codes=(0, REFUSED))
-    has_effect = trial.read_weights("without") != trial.read_weights("run")
-    assert has_effect or is_named(factor, trial.row[factor], said), f"{factor} changes nothing"
+    if is_named(factor, trial.row[factor], said):
+        return
+    for seed in range(3):  # the few draws of one short run may coincide
+        whole, without = f"whole-{seed}" if seed else "run", f"without-{seed}"
+        if seed:
+            trial.train(whole, seed=seed)
+        trial.train(without, [factor], seed=seed, codes=(0, REFUSED))
+        if trial.read_weights(without) != trial.read_weights(whole):
+            return
+    raise AssertionError(f"{factor} changes nothing")
 
 
 def check_from(trial, said):
