@@ -120,8 +120,8 @@ class Reflexion(CallableAgent):
         Its ``limits`` hold for each attempt. A retry takes the place of the attempt that failed,
         and reflects in its first turn, so it waits for no other episode.
         """
-        queue = _Attempts(specs, seed)
-        self._player.instances = queue.instances
+        instances = self._player.instances  # in training, several of these calls share it
+        queue = _Attempts((_Instance(spec, seed) for spec in specs), instances)
         while True:  # a rollout that has postponed an episode takes no later retries
             for trajectory in run_episodes(
                 self._player,
@@ -132,7 +132,7 @@ class Reflexion(CallableAgent):
                 concurrency=concurrency,
                 **options,
             ):
-                instance = queue.instances.pop(trajectory.key)
+                instance = instances.pop(trajectory.key)
                 instance.tried.append(trajectory)
                 is_over = trajectory.success or trajectory.status == "failed"
                 if is_over or len(instance.tried) == self._attempts:
@@ -188,18 +188,20 @@ class _Instance:
 
 
 class _Attempts(Iterator[EpisodeSpec]):
-    """The attempts that may begin, retries first. It has more again once a retry is added."""
+    """The attempts that may begin, retries first. It has more again once a retry is added.
 
-    def __init__(self, specs: Iterable[EpisodeSpec], seed: int) -> None:
-        self._untried = (_Instance(spec, seed) for spec in specs)
+    ``playing`` gets each instance under the key of its attempt.
+    """
+
+    def __init__(self, untried: Iterator[_Instance], playing: dict[str, _Instance]) -> None:
+        self._untried, self._playing = untried, playing
         self.retries: deque[_Instance] = deque()
-        self.instances: dict[str, _Instance] = {}  # by the key of the attempt that is played
 
     def __next__(self) -> EpisodeSpec:
         instance = self.retries.popleft() if self.retries else next(self._untried)
         spec, number = instance.spec, len(instance.tried)
         key = f"{spec.key}/attempt-{number}" if number else spec.key
-        self.instances[key] = instance
+        self._playing[key] = instance
         return replace(spec, key=key, attempt=spec.attempt + number)
 
 
