@@ -40,8 +40,8 @@ def openenv(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def verifiers(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the Python that has verifiers."""
-    # verifiers 0.4.0 imports a name that renderers 0.5 has dropped.
-    return install_partner(tmp_path_factory.mktemp("verifiers"), "verifiers", "renderers<0.5")
+    # verifiers 0.5 has no `vf-eval`, and 0.4.0 imports a name that renderers 0.5 has dropped.
+    return install_partner(tmp_path_factory.mktemp("verifiers"), "verifiers<0.5", "renderers<0.5")
 
 
 def play_directly(seed: int, **kwargs: Any) -> list[tuple[str, float]]:
