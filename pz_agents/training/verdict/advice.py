@@ -96,13 +96,15 @@ class Advice:
         """Return the command that repeats the folder ``run`` in ``out``, with more exploration."""
         settings = self._settings
         words = ["pz-agents", "train", "--config", f"{run}/config.json"]
-        if settings.choose in (True, "whole") and learns_from_rewards(settings.algorithm):
+        words += ["--set", f"learning_rate={settings.learning_rate / 3:.2g}"]
+        chooses = settings.choose in (True, "whole")
+        if chooses:  # a free reply would become noise
+            words += ["--set", f"temperature={2 * settings.temperature:g}"]
+        if chooses and learns_from_rewards(settings.algorithm):
             words += ["--set", f"uniform_kl={max(_UNIFORM_KL, 2 * settings.uniform_kl):g}"]
             # Divided by its group's deviation, a small cost weighs as much as a win.
             if getattr(algorithm_options(settings), "scale", None) == "group":
                 words += ["--set", "options.scale=none"]
-        else:
-            words += ["--set", f"learning_rate={settings.learning_rate / 3:.2g}"]
         return [*words, "--out", out]
 
     def next_run(self) -> str:

@@ -22,15 +22,16 @@ def observe(steps, advice=None):
     return warnings.has_said("has collapsed")
 
 
-@pytest.mark.parametrize(("choose", "rate", "kl"), [(True, 3e-4, 0.1), (False, 1e-4, 0.0)])
-def test_collapse_is_told_with_a_command(tmp_path, caplog, choose, rate, kl):
+@pytest.mark.parametrize(("choose", "temperature"), [(True, 2.0), (False, 1.0)])
+def test_collapse_is_told_with_a_command(tmp_path, caplog, choose, temperature):
     given = {"env": "pz/NumberLine-v0", "steps": 30, "choose": choose, "learning_rate": 3e-4}
     assert observe([BUSY] * 4 + [IDLE] * 8, Advice(build_settings(given, "test"), tmp_path))
     [text] = caplog.messages
     words = shlex.split(text[text.index("pz-agents train") :])
     assert words[2:4] == ["--config", str(tmp_path / "config.json")]
     advised = build_settings(parse_assignments(words[5:-2:2], given), "test")
-    assert (advised.learning_rate, advised.uniform_kl) == (rate, kl)
+    assert (advised.learning_rate, advised.temperature) == (1e-4, temperature)
+    assert advised.uniform_kl == (0.1 if choose else 0.0)
 
 
 def test_verdict_names_a_collapse_after_a_gain():
