@@ -449,17 +449,36 @@ class SelfConsistency(BestOfN):
     """Samples ``n`` replies a turn and plays what most of them say, whatever they thought.
 
     The vote is on the command or answer that the game reads, not on the words around it: case and
-    spaces do not matter, and numbers are equal when their values are (0.5 and 1/2). A reply that
-    the game cannot read has no vote; where none has one, the first is played. A tie goes to a reply
-    with a tag, and then to what was sampled first.
+    spaces do not matter, and numbers are equal when their values are (0.5 and 1/2). Replies without
+    a tag have no vote; where none has one, the first is played. A tie goes to a reply with a tag,
+    and then to what was sampled first.
 
-    The arguments are those of ``BestOfN``.
+    Args:
+        untagged_votes: a reply without a tag votes too, if the game can read it.
+
+    The others are those of ``BestOfN``.
 
     Source: Wang et al., "Self-Consistency Improves Chain of Thought Reasoning in Language Models",
     arXiv 2203.11171.
     """
 
     _interleaves = True
+    _untagged_votes = _has_warned_of_tags = False
+
+    def __init__(
+        self,
+        model: LanguageModel,
+        n: int = 4,
+        temperature: float = 1.0,
+        max_new_tokens: int | None = None,
+        template: str | Template | None = None,
+        history: int | None = None,
+        top_p: float = 1.0,
+        top_k: int = 0,
+        untagged_votes: bool = False,
+    ) -> None:
+        super().__init__(model, n, temperature, max_new_tokens, template, history, top_p, top_k)
+        self._untagged_votes = untagged_votes
 
     def _choose(
         self, candidates: Sequence[Completion], turn: Turn
@@ -474,6 +493,15 @@ class SelfConsistency(BestOfN):
         for candidate in others:
             ballot = _ballot(candidate, turn)
             ballots.append(None if needs_number and not _has_digit(ballot) else ballot)
+        if not self._untagged_votes:
+            if any(ballots[len(tagged) :]) and not self._has_warned_of_tags:
+                self._has_warned_of_tags = True
+                _logger.warning(
+                    "replies without <%s> have no vote, although the game can read them. "
+                    "To count them, set the agent's `untagged_votes=true`",
+                    tag,
+                )
+            del ballots[len(tagged) :]
         votes = Counter(ballot for ballot in ballots if ballot is not None)
         if not votes:
             return candidates[0], {"votes": 0}
