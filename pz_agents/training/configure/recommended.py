@@ -76,6 +76,8 @@ _NOT_FRESH = (
 _FRESH_TURNS, _FEWEST_FRESH_STEPS = 3000, 80
 """A fresh model's steps, times the turns of the longest random episode; and its fewest steps."""
 
+_RAFT_UNIFORM_KL = 0.06
+
 _TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 
 
@@ -197,6 +199,9 @@ def _start_fresh(model: str, given: Mapping[str, Any]) -> Start:
     if base_name(algorithm) == "r3l":
         # A fixed advantage for each win has no baseline, so the first lucky command takes over.
         values["options"]["success_advantage"] = None
+    if base_name(algorithm) == "raft":
+        # It learns nothing from a defeat, so it needs more exploration to solve the harder tasks.
+        values["uniform_kl"] = _RAFT_UNIFORM_KL
     if "steps" in given:
         del values["early_stopping"]
     return Start(model, rl=values, is_new=True)

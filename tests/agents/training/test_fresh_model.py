@@ -87,6 +87,16 @@ def test_given_steps_are_all_taken():
     assert build(steps=500).early_stopping is None
 
 
+def test_slow_start_is_not_stopped():
+    stopper = Stopper(build().early_stopping)
+    rewards = [0.03] * 20 + [0.01] * 100 + [0.1] * 20
+    assert not any(stopper.observe({"reward": reward}) for reward in rewards)
+
+
+def test_raft_explores_more():
+    assert build(algorithm="raft").uniform_kl > build(algorithm="grpo").uniform_kl
+
+
 def test_stopper_compares_means_of_a_window():
     stopper = Stopper(EarlyStopping(window=2, patience=2))
     stops = [stopper.observe({"reward": reward}) for reward in (9, -9, 5, 6, 7, 0, 0)]
