@@ -117,7 +117,7 @@ def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "au
         return Reply(None, f"it has no <{tag}>...</{tag}> tag")
     visible = _drop_mentions(visible, marked.mentions, keeps_start=tag == "answer")
     command = _find_last_line(visible)
-    stated = find_stated_answer(visible) if tag == "answer" else None
+    stated = find_stated_answer(visible, is_cut=is_unfinished) if tag == "answer" else None
     if is_unfinished and not stated:
         return Reply(None, "it was cut at the token limit, before its answer")
     if stated and (is_unfinished or not find_stated_answer(command)):
@@ -273,8 +273,15 @@ def _are_listed(text: str, first: _Box, second: _Box) -> bool:
     before = _BOX_LAYOUT.sub("", text[max(first.start - _LONGEST_GAP, 0) : first.start])
     if joiner["name"]:
         return re.search(rf"{joiner['name']}(?:_\w)?=$", before) is not None
-    is_decimal = [bool(re.search(r"[0-9]\.[0-9]|%", box.contents)) for box in (first, second)]
-    return joiner["word"] != "or" or is_decimal[0] == is_decimal[1]  # not `1/2 or 0.5`
+    return joiner["word"] not in ("or", "或") or not _may_restate(first.contents, second.contents)
+
+
+def _may_restate(first: str, second: str) -> bool:
+    """Return whether two boxes may be one value in two forms, as ``1/2`` and ``0.5`` are."""
+    if "=" in first or first.strip().startswith("-") != second.strip().startswith("-"):
+        return False
+    forms = {re.sub(r"[-+\s{}]", "", re.sub("[0-9]+", "0", text)) for text in (first, second)}
+    return len(forms) > 1
 
 
 def _is_placeholder(contents: str) -> bool:

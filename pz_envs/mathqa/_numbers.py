@@ -32,7 +32,7 @@ _REPEATING = re.compile(
 _TEXT = r" ?(?:\\(?:text|textrm|textsuperscript|mathrm|mbox|rm) ?)?\{? ?"
 _ORDINAL = re.compile(rf"(?<=[0-9])(?: ?\^ ?\{{?|-)?{_TEXT}(?:st|nd|rd|th)\b(?: ?\}}){{0,2}}")
 _HOUR = re.compile(
-    rf"(?P<hour>[0-9]{{1,2}})(?P<minutes>:00)?"
+    rf"(?P<hour>[0-9]{{1,2}})(?P<minutes>(?::|\\text\{{:\}})00)?"
     rf"(?:{_TEXT}(?P<word>(?P<half>[ap])\.? ?m\.?|o['’]clock) ?\}}?)?",
     re.IGNORECASE,
 )

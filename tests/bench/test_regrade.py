@@ -39,7 +39,7 @@ def folder(tmp_path, monkeypatch):
     )
     log = store.EpisodeLog(folder)
     with monkeypatch.context() as old:
-        old.setattr(replies, "find_stated_answer", lambda text: None)
+        old.setattr(replies, "find_stated_answer", lambda text, **_: None)
         old.setattr(replies, "was_cut", lambda text: False)
         agent = ZeroShot(model, max_new_tokens=64)
         for episode in play_held_out(agent, spec.env, 3, env_kwargs=kwargs):
