@@ -123,12 +123,14 @@ def find_flaw(request: Mapping[str, Any]) -> Literal["cut", "empty", "refused", 
 def is_cut_reply(text: str, notes: Mapping[str, Any], finish: Finish | None) -> bool:
     """Return whether a step's ``text`` is a reply of the policy that ended at its token limit.
 
+    If all replies of the turn did, a shorter text is taken for a part of one.
     ``finish`` is that of the step's sample; None if it has none.
     """
     if requests := policy_requests([notes]):
         cut = [request for request in requests if request.get("finish") == "length"]
-        sizes = [request.get("parts", {}).get("answer") for request in cut]
-        return bool(sizes) and len(drop_thoughts(text).text.strip()) in sizes
+        sizes = [request.get("parts", {}).get("answer", 0) for request in cut]
+        size = len(drop_thoughts(text).text.strip()) if cut else 0
+        return size > 0 and (size in sizes or (cut == requests and size < max(sizes)))
     if finish is not None:
         return finish == "length"
     return bool(0 < notes.get("other_cut", 0) == notes.get("other_replies"))

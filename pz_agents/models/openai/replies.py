@@ -15,6 +15,7 @@ from pz_envs._thoughts import drop_thoughts
 
 Choice = Mapping[str, Any]
 
+_CUT = re.compile("length|max_(?:output_)?tokens|context_window", re.IGNORECASE)
 _WITHHELD = re.compile(
     r"content_filter|safety|recitation|prohibited|blocklist|spii|sensitive", re.I
 )
@@ -55,8 +56,7 @@ def is_aborted(choice: Choice) -> bool:
 
 def read_finish(choice: Choice) -> Finish:
     """Return whether a reply ended by itself or was cut at its longest."""
-    reason = str(choice.get("finish_reason"))
-    return "length" if "length" in reason or "max_tokens" in reason else "stop"
+    return "length" if _CUT.search(str(choice.get("finish_reason"))) else "stop"
 
 
 def read_reply(message: Message) -> tuple[str, str]:

@@ -31,6 +31,7 @@ from pz_envs.catalog import find, missing
 from pz_envs.errors import ConfigError
 from pz_envs.replies import parse_reply
 from pz_envs.textenv import Outcome, TextEnv
+from tests.support.strict_server import StrictServer
 
 COUNTDOWN = "pz/Countdown-v0"
 LINE = "pz/NumberLine-v0"
@@ -213,6 +214,16 @@ def test_replies_without_a_tag_have_no_vote() -> None:
 def test_game_is_told_of_a_cut_reply() -> None:
     model = ScriptedModel(["Let us try each operation on these numbers.\n1 + 2 + 3 + 4 + 5"])
     (trajectory,) = play(load_agent("zeroshot", model=model, kwargs={"max_new_tokens": 50}))
+    assert "cut at the token limit" in trajectory.final_observation
+
+
+@pytest.mark.parametrize("reason", ["length", "MAX_TOKENS", "model_context_window_exceeded"])
+def test_part_of_a_cut_reply_is_cut(reason) -> None:
+    message = {"content": "Let us try it.\nWe add 3 to both sides to get the"}
+    prompt = {"user": "{{ observation }}", "command": '{{ reply | sub("Let us", "") }}'}
+    with StrictServer(message=message, choice={"finish_reason": reason}) as api:
+        agent = load_agent("templated", model=load_model(api.spec), kwargs={"prompt": prompt})
+        (trajectory,) = play(agent)
     assert "cut at the token limit" in trajectory.final_observation
 
 
