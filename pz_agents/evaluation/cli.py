@@ -248,7 +248,8 @@ def _meter(max_usd: float | None, prices: Sequence[str]) -> Iterator[None]:
     from pz_agents.models.prices import parse_price
     from pz_agents.training.spending import check_no_refusal, meter_run, read_bill
 
-    with tempfile.TemporaryDirectory(prefix="pz-eval-") as name:
+    # After Ctrl-C, open requests may still write there.
+    with tempfile.TemporaryDirectory(prefix="pz-eval-", ignore_cleanup_errors=True) as name:
         folder = Path(name)
         try:
             with meter_run(folder, max_usd, dict(map(parse_price, prices))):

@@ -129,6 +129,11 @@ def list_api_models() -> dict[str, Any]:
     return {spec: model for model, spec in list(_alive.items())}
 
 
+def list_meters() -> list[Meter]:
+    """Return the meters of all API models that this process still holds."""
+    return [model.meter for model in list(_alive)]
+
+
 @contextlib.contextmanager
 def pass_on_meter(kind: type[Meter], argument: object) -> Iterator[None]:
     """Meter every API model with ``kind(argument, spec)``, here and in new processes.

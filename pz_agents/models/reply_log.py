@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import logging
 import os
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, fields
@@ -26,6 +28,11 @@ TRANSPORT_OPTIONS = {*NEUTRAL_OPTIONS, "context"}
 """Options of an API model that need not name a file of its replies."""
 
 _FRESH_SINCE = "_PZ_FRESH_SINCE"
+_POLL_SECONDS = 0.05
+_LAST_ANSWERS_SECONDS = 25.0
+"""The longest wait for open requests. The runner of a matrix kills a stopped cell after 30 s."""
+
+_logger = logging.getLogger(__name__)
 
 
 @contextlib.contextmanager
@@ -102,6 +109,16 @@ class LoggingMeter(Meter):
         finally:
             with self._lock:
                 self._open -= 1
+
+
+def wait_for_replies(meters: Iterable[Meter]) -> None:
+    """Wait for the open requests of these meters, since the server bills them."""
+    logging_meters = [meter for meter in meters if isinstance(meter, LoggingMeter)]
+    until = time.monotonic() + _LAST_ANSWERS_SECONDS
+    while (count := sum(meter._open for meter in logging_meters)) and time.monotonic() < until:
+        time.sleep(_POLL_SECONDS)
+    if count:
+        _logger.warning("%d requests had no answer yet, and are not counted", count)
 
 
 def _key_of(request: GenerateRequest) -> str:

@@ -30,11 +30,18 @@ from pz_agents.models.metering import (
     METER_VARIABLE,
     Spending,
     is_recent,
+    list_meters,
     pass_on_meter,
     sum_spending,
 )
 from pz_agents.models.prices import Price, override_prices, price_of, sum_usd, without_address
-from pz_agents.models.reply_log import TRANSPORT_OPTIONS, LoggingMeter, Replies, read_replies
+from pz_agents.models.reply_log import (
+    TRANSPORT_OPTIONS,
+    LoggingMeter,
+    Replies,
+    read_replies,
+    wait_for_replies,
+)
 from pz_agents.training._run_files import read_json
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import ConfigError, PzError
@@ -232,7 +239,11 @@ def meter_run(
     terms = parse_settings(Bill, given, "train").model_dump()
     run = {"folder": place, "terms": terms, "start": time.time_ns(), "process": os.getpid()}
     with pass_on_meter(kind, run):
-        yield
+        try:
+            yield
+        finally:
+            if (folder / _REFUSAL).is_file():
+                wait_for_replies(list_meters())
 
 
 def _inherited() -> Mapping[str, Any]:

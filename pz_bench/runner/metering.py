@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import logging
 import math
 import signal
 import threading
@@ -24,7 +23,7 @@ from pz_agents.errors import LimitReachedError, ModelError
 from pz_agents.models.metering import Spending, is_recent, list_api_models
 from pz_agents.models.prices import Price, price_of
 from pz_agents.models.protocol import Completion
-from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before
+from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before, wait_for_replies
 from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import RunMeter, check_priced, meter_run
 from pz_bench.cell import CellSpec
@@ -43,10 +42,6 @@ _FRESH = "fresh.json"
 _FREE = Price(read=0, write=0)
 _POLL_SECONDS = 0.05
 _STOP_SECONDS = 60.0
-_LAST_ANSWERS_SECONDS = 25.0
-"""How long a stopped cell waits for open requests. The runner kills it after 30 s."""
-
-_logger = logging.getLogger(__name__)
 
 
 class CellMeter(LoggingMeter):
@@ -111,11 +106,7 @@ class CellMeter(LoggingMeter):
     def close(self) -> None:
         """Refuse further requests, and wait for the open ones."""
         self.is_stopped = True
-        until = time.monotonic() + _LAST_ANSWERS_SECONDS
-        while self._open and time.monotonic() < until:
-            time.sleep(_POLL_SECONDS)
-        if self._open:
-            _logger.warning("%d requests had no answer yet, and are not counted", self._open)
+        wait_for_replies([self])
 
 
 class TrainingMeter(RunMeter):

@@ -2,6 +2,8 @@
 
 import json
 import os
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -48,6 +50,22 @@ def reward(completions, **rest):
 def ask(model, seed):
     prompt = model.render([{"role": "user", "content": "?"}])
     return model.generate([GenerateRequest(prompt, max_new_tokens=4, seed=seed)])[0].text
+
+
+def test_requests_open_at_the_limit_are_billed(tmp_path):
+    def delay_the_first(body):
+        time.sleep(2 if body["seed"] == 0 else 0)
+
+    with StrictServer(delay_the_first, usage=USAGE) as api, ThreadPoolExecutor() as pool:
+        with meter_run(tmp_path, 0.01, CENT):
+            model = load_model(api.spec)
+            pool.submit(ask, model, 0)
+            while not api.seen:
+                time.sleep(0.01)
+            ask(model, 1)
+            with pytest.raises(LimitReachedError):
+                ask(model, 2)
+        assert read_bill(tmp_path).total.requests == len(api.seen) == 2
 
 
 def test_the_limit_and_the_bill_are_kept_and_logged_replies_are_free(tmp_path):
