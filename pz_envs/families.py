@@ -17,6 +17,8 @@ from pz_envs._legacy.added_fields import added_from
 
 Kwargs = Mapping[str, Any]
 
+DEFAULT_MAX_TURNS = 100
+
 
 @dataclass(frozen=True, slots=True)
 class EnvRow:
@@ -36,7 +38,7 @@ class EnvRow:
     train_kwargs: Kwargs = field(default_factory=dict)
     eval_kwargs: Kwargs = field(default_factory=dict)
     metric: Literal["success", "score_norm"] = "success"
-    max_turns: int = 100
+    max_turns: int = DEFAULT_MAX_TURNS
     dataset: str | None = None
     extra: str | None = None
     expert: bool | None = True

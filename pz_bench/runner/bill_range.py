@@ -23,7 +23,7 @@ from pz_agents.sdk.loading import load_agent
 from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec
 from pz_bench.runner.evaluation import agent_kwargs_of
-from pz_bench.runner.game_probe import ProbedGame
+from pz_bench.runner.game_probe import MOST_TURNS, ProbedGame
 from pz_bench.runner.job import BillRange
 
 BILL_ASSUMPTIONS = (
@@ -45,9 +45,6 @@ _LOW_MARGIN = 0.75
 
 _HIGH_MARGIN = 1.03
 """Raises the upper end for tasks that were not probed; tuned on ``studies/bill_range.py``."""
-
-_SIMULATED_TURNS = 400
-"""Turns that are simulated for each script. The later turns of an episode cost like its last."""
 
 
 class _CountingModel(ChatModel):
@@ -93,7 +90,7 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
 
     def play(moves: Sequence[Move], turns: int, thought: str) -> Spending:
         cycle = itertools.chain(moves[:1], itertools.cycle(moves[1:] or moves))
-        repeated, bills = itertools.islice(cycle, min(turns, _SIMULATED_TURNS)), []
+        repeated, bills = itertools.islice(cycle, min(turns, MOST_TURNS)), []
         for turn, command in game.list_turns(spec.env, repeated):
             model.bills = []
             model.reply = f"{thought}<{game.env.reply_tag}>{command}</{game.env.reply_tag}>"
@@ -108,7 +105,7 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     shortest, longest = min(turns for turns, _ in lengths), game.find_longest(spec.max_turns)
     low = min(play(moves, turns, "") for turns, moves in lengths if turns == shortest)
 
-    count = min(spec.episodes, max(_SIMULATED_TURNS // longest, 1))
+    count = min(spec.episodes, max(MOST_TURNS // longest, 1))
 
     def play_to_limit(episodes: Sequence[Sequence[Move]], thought_tokens: int) -> Spending:
         thought = f"<think>{'word' * thought_tokens}</think>"

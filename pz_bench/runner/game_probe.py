@@ -18,12 +18,16 @@ from pz_agents.models.metering import Meter, pass_on_meter
 from pz_agents.rollout.probe import Move, Script, make_random_script, play_script
 from pz_agents.types import Episode, Turn
 from pz_envs import catalog
+from pz_envs.families import DEFAULT_MAX_TURNS
 from pz_envs.seeding import evaluation_seed, generator
 from pz_envs.textenv import Info, TextEnv
 
 _EPISODES = 32
 _TURNS = 60
 """A script's longest episode. It also begins no further one after so many turns in all."""
+
+MOST_TURNS = 400
+"""The most turns that are played or simulated. Later ones cost like the last of them."""
 
 _FEWEST_ENDINGS = 4
 """Random episodes that must have ended for a game to count as short."""
@@ -59,16 +63,25 @@ class ProbedGame(NamedTuple):
             for index, move in enumerate(moves)
         ]
 
+    @property
+    def has_only_losses(self) -> bool:
+        """Whether all episodes were lost with one return; a better player may then last longer."""
+        episodes = [*self.by_expert, *self.by_chance]
+        returns = {sum(move.reward for move in moves) for moves in episodes}
+        return len(returns) == 1 and not any(moves[-1].next_info["success"] for moves in episodes)
+
     def find_longest(self, max_turns: int) -> int:
         """Return the most turns of an episode: ``max_turns``, unless the game ends sooner.
 
         It does if all episodes ended, and either at one turn or without a loop that a player could
-        repeat.
+        repeat. A limit that the game or its user chose outweighs a probe that only lost.
         """
         episodes = [*self.by_expert, *self.by_chance]
         lengths = set(map(len, episodes))
         have_ended = all(moves[-1].is_last for moves in episodes)
         if not have_ended or len(self.by_chance) < _FEWEST_ENDINGS:
+            return max_turns
+        if self.has_only_losses and max_turns != DEFAULT_MAX_TURNS:
             return max_turns
         losses = [len(moves) for moves in episodes if not moves[-1].next_info["success"]]
         has_own_limit = len(losses) >= _FEWEST_ENDINGS and min(losses) == max(lengths)
@@ -93,12 +106,13 @@ def probe_game(env_id: str, env_kwargs: str, max_turns: int) -> ProbedGame:
         ) -> list[list[Move]]:
             episodes: list[list[Move]] = []
             while len(episodes) < most_episodes and sum(map(len, episodes)) < _TURNS:
-                number, turns = len(episodes), min(max_turns, most_turns)
+                number, turns = len(episodes), min(max_turns, MOST_TURNS)
                 script, seed = make_script(number), evaluation_seed(env_id, number)
-                moves = list(play_script(env, script, seed, turns, for_expert=for_expert))
+                later = play_script(env, script, seed, turns, for_expert=for_expert)
+                moves = list(itertools.islice(later, most_turns))
                 if moves[0].command is None:
                     break
-                episodes.append(moves)
+                episodes.append([*moves, *later] if _keeps_growing(moves) else moves)
             return episodes
 
         by_expert = play(lambda number: lambda info: env.expert_action(), for_expert=True)
@@ -116,6 +130,13 @@ def probe_opening(env_id: str, env_kwargs: str, max_turns: int) -> ProbedGame:
             return env.expert_action() or env.random_action(rng) or ""
 
         return ProbedGame(env, [list(play_script(env, script, 0, turns, for_expert=True))], [])
+
+
+def _keeps_growing(moves: Sequence[Move]) -> bool:
+    """Return whether every ten turns show more than the ten before them, as a game's log does."""
+    sizes = [len(move.observation) for move in moves]
+    sums = [sum(sizes[start : start + 10]) for start in range(0, _TURNS, 10)]
+    return all(earlier < later for earlier, later in itertools.pairwise(sums))
 
 
 def _make_guesser(env: TextEnv, number: int) -> Script:

@@ -51,7 +51,7 @@ def measure_games(jobs: Sequence[Job]) -> list[str]:
     """Give the pending jobs their ``prompts``, ``longest``, ``training_episode`` and ``bill``.
 
     Returns:
-        A line for each game that could not be played.
+        A line for each game that could not be played, or whose length is a guess.
     """
     measure_prompts(jobs)
     pending = [job for job in jobs if job.state == "owed" and _needs_probe(job.spec)]
@@ -72,13 +72,18 @@ def measure_games(jobs: Sequence[Job]) -> list[str]:
         if (game := games[key]) is None:
             continue
         job.longest = game.find_longest(spec.max_turns)
+        if job.longest < spec.max_turns and game.has_only_losses and _is_billed(spec):
+            problems.append(
+                f"{spec.env} is estimated to end at turn {job.longest}, where every scripted "
+                "episode was lost. If a better player lasts longer: --set max_turns=N"
+            )
         if spec.trains and isinstance(settings := training_settings(spec), TrainSettings):
             job.training_episode = measure_episode(settings, find_prompt_tokens(job))
         if _is_billed(spec) and sister_key(spec) not in bills:
             with contextlib.suppress(PzError):  # the plan then assumes, and `run` reports the cause
                 bills[sister_key(spec)] = measure_bill(spec, game)
         job.bill = bills.get(sister_key(spec))
-    return problems
+    return list(dict.fromkeys(problems))
 
 
 def _is_billed(spec: CellSpec) -> bool:

@@ -40,6 +40,25 @@ class Hall(Parity):
         return Outcome(text, score=0.0, admissible_commands=self.commands)
 
 
+class Log(Hall):
+    def _start(self, seed, options):
+        self.log = ""
+        return super()._start(seed, options)
+
+    def _advance(self, command):
+        self.log += "Another day has passed in the hall. "
+        return Outcome(self.log, score=0.0, admissible_commands=("wait",))
+
+
+class Quiz(TextEnv):
+    def _start(self, seed, options):
+        self._instruction = "One mistake ends the game."
+        return Outcome("Say yes.", score=0.0)
+
+    def _advance(self, command):
+        return Outcome("Say yes.", score=0.0, terminated=command != "yes", success=False)
+
+
 class Judged(Parity):
     def _advance(self, command):
         judge = load_model("JUDGE")
@@ -126,6 +145,27 @@ def test_game_of_one_turn_is_planned_with_one(capsys, tmp_path):
     for player in (["-a", "zeroshot", "--model", API], ["-a", "random"]):
         words = [*player, "-e", "./game.py:Parity", "-n", "300"]
         assert plan(capsys, *words) == plan(capsys, *words, "--set", "max_turns=1")
+
+
+@pytest.mark.slow
+def test_growing_observations_are_in_the_range(capsys, tmp_path):
+    (tmp_path / "game.py").write_text(GAME)
+    settings = ["max_turns=150", "max_repeats=150", "agent_kwargs.history=1"]
+    words = ["-a", "zeroshot", "-e", "./game.py:Log", "-n", "1"]
+    words += [word for setting in settings for word in ("--set", setting)]
+    with StrictServer(message={"content": "<action>wait</action>"}) as server:
+        planned = plan(capsys, *words, "--model", server.spec)
+        assert main(["run", "--seeds", "0", *words, "--model", server.spec]) == 0
+    read = sum(len(message["content"]) for body in server.seen for message in body["messages"]) / 4
+    assert read < planned["tokens"] < 1.5 * read
+
+
+def test_game_that_the_probe_only_loses(capsys, tmp_path):
+    (tmp_path / "game.py").write_text(GAME)
+    words = ["-a", "zeroshot", "-e", "./game.py:Quiz", "--model", API]
+    assert main(["plan", *words]) == 0
+    assert "estimated to end at turn 1" in capsys.readouterr().err
+    assert plan(capsys, *words, "--set", "max_turns=20")["usd"] > 20 * plan(capsys, *words)["usd"]
 
 
 def test_plan_sends_no_request_to_a_judge(capsys, tmp_path):
