@@ -1,6 +1,6 @@
 """Compares the range of dollars from `pz-bench plan` with the bills of scripted players.
 
-    python benchmarks/studies/bill_range.py [GAME ...]
+    python benchmarks/studies/bill_range.py [--held-out] [GAME ...]
 
 Each player's episodes are played once, with the default limits. In every turn `zeroshot` asks a
 mock API on loopback four times: with `chat` and `native`, for a bare reply and for one with a
@@ -29,7 +29,7 @@ from pz_bench.cli import main as pz_bench
 from pz_envs import catalog
 from pz_envs.seeding import evaluation_seed
 
-EPISODES = {
+TUNED = {
     "Zork1": 2,
     "ALFWorld": 4,
     "WebShop": 8,
@@ -39,6 +39,23 @@ EPISODES = {
     "DAPOMath": 16,
     "Math": 16,
 }
+HELD_OUT = {
+    "Detective": 2,
+    "Deephome": 2,
+    "Zork3": 2,
+    "ScienceWorld-Boil": 2,
+    "ScienceWorld-FindPlant": 2,
+    "TextWorldCooking": 4,
+    "BabyAI": 4,
+    "TWX-Coin": 4,
+    "FrozenLake": 8,
+    "NumberLine": 8,
+    "Blackjack": 16,
+    "GSM8K": 16,
+    "MATH500": 16,
+    "AIME24": 16,
+}
+EPISODES = TUNED | HELD_OUT
 READ_PRICE, WRITE_PRICE = 3, 15
 TEMPLATES = ("chat", "native")
 THOUGHTS = {
@@ -159,15 +176,17 @@ def play(game, player, turns, server, model):
 def main():
     """Print a line for each game and player."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("games", nargs="*", default=list(EPISODES), metavar="GAME")
-    games = parser.parse_args().games
+    parser.add_argument("games", nargs="*", metavar="GAME")
+    parser.add_argument("--held-out", action="store_true", help="games that tuned nothing")
+    arguments = parser.parse_args()
+    games = arguments.games or (HELD_OUT if arguments.held_out else TUNED)
     logging.disable(logging.WARNING)
     server = HTTPServer(("127.0.0.1", 0), Mock)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     model = f"openai:m@http://127.0.0.1:{server.server_port}/v1"
     columns = list(itertools.product(TEMPLATES, THOUGHTS))
     heads = "".join(f"{' '.join(column):>16}" for column in columns)
-    print(f"{'':22}{'turns':>11}{heads}  lower end")
+    print(f"{'':31}{'turns':>11}{heads}  lower end")
     for game in games:
         cells = {template: plan(game, template, model) for template in TEMPLATES}
         limit = cells["chat"]["max_turns"]
@@ -177,7 +196,7 @@ def main():
             turns = sum(len(episode.steps) for episode in episodes) / len(episodes)
             upper = "".join(f"{cells[key[0]]['usd'] / bills[key]:16.2f}" for key in columns)
             lower = max(cells[key[0]]["least_usd"] / bills[key] for key in columns)
-            print(f"{game:14}{player:8}{turns:4.0f} of {limit:3}{upper}{lower:11.2f}", flush=True)
+            print(f"{game:23}{player:8}{turns:4.0f} of {limit:3}{upper}{lower:11.2f}", flush=True)
 
 
 if __name__ == "__main__":
