@@ -56,9 +56,10 @@ def find_stated_answer(text: str, *, is_cut: bool = False) -> str | None:
             is_below = not lines[index].endswith(statement)
             end = index + 1 + is_below
             if end == len(lines):
-                is_stated = not is_cut or _count_words(value) < 2 or _SENTENCE_END.search(value)
+                is_whole = _count_words(value) < 2 or _SENTENCE_END.search(value) is not None
+                is_stated = is_whole or not is_cut
             elif end > last_numbered:
-                is_stated = _is_short(value) or _DIGIT.search(value)
+                is_stated = _is_short(value) or _DIGIT.search(value) is not None
             else:
                 is_stated = _is_short(value) and not _begins_working(value, is_below=is_below)
             if is_stated:
