@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pz_envs.errors import DataError
 
-FORMAT_VERSION = 12
+FORMAT_VERSION = 13
 """The format that this release writes."""
 CACHE_FORMAT = 3
 """The format in which caches last changed. They keep it, so that releases can share them."""
