@@ -3,8 +3,6 @@
 import importlib
 from typing import TYPE_CHECKING, Any
 
-from pz_agents import _legacy
-
 if TYPE_CHECKING:
     from pz_agents.algorithms import Algorithm
     from pz_agents.entrance import train
@@ -27,8 +25,6 @@ _MODULES = {
     "play_held_out": "rollout.evaluate",
     "train": "entrance",
 }
-
-_legacy.forward_old_names(__name__)
 
 
 def __getattr__(name: str) -> Any:

@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.algorithms import check, init_app
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import (
@@ -106,7 +105,7 @@ def main() -> None:
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
     atexit.register(gc.freeze)  # else Python takes seconds to take torch's modules apart
     try:
-        app(args=list(map(follow_run_name, sys.argv[1:])), prog_name="pz-agents")
+        app(prog_name="pz-agents")
     except Exception as error:
         # The process boundary; pz_envs.errors brings gymnasium, too slow for `--help`.
         from pz_agents.errors import EngineMissing, FailureBudgetError

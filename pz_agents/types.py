@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from pz_agents.errors import Failure
-from pz_envs._legacy.added_fields import added_from
+from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.textenv import TextEnv
 
 Ids = NDArray[np.int32]
@@ -42,7 +42,7 @@ No log-prob is above 0. The learner uses its own log-prob for such a token.
 """
 
 
-@added_from("masks", "quoted", "observation_span")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class Sample:
     """One completion as it was sampled.
@@ -75,7 +75,7 @@ class Sample:
     observation_span: tuple[int, int] | None = None
 
 
-@added_from("resumed_steps")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class Episode:
     """One live episode as its agent may know it.
@@ -111,7 +111,7 @@ class Turn:
     seed: int
 
 
-@added_from("other_samples", "stop")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class Action:
     """An agent's answer to a turn: the text for the environment and how it came about.
@@ -130,7 +130,7 @@ class Action:
     stop: bool = False
 
 
-@added_from("other_samples")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class Step:
     """One turn as it happened: what was seen, what was said, what came of it.
@@ -188,7 +188,7 @@ class Step:
         return int(own) + int(self.notes.get("other_cut", 0))
 
 
-@added_from("error_notes", "cut_by_game")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class Trajectory:
     """A finished episode.

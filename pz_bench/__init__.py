@@ -2,14 +2,10 @@
 
 from typing import TYPE_CHECKING, Any
 
-from pz_agents._legacy import forward_old_names as _forward_old_names
-
 if TYPE_CHECKING:
     from pz_bench.results import Results, load, run
 
 __all__ = ["Results", "load", "run"]
-
-_forward_old_names(__name__)
 
 
 def __getattr__(name: str) -> Any:

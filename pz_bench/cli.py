@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
@@ -617,7 +616,7 @@ add_old_commands(app)
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line; returns the exit code."""
-    words = list(map(follow_run_name, sys.argv[1:] if arguments is None else arguments))
+    words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:  # else the process is the caller's
         gc.set_threshold(_YOUNG_OBJECTS)
         atexit.register(gc.freeze)  # else Python searches all modules for garbage as it ends

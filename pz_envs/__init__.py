@@ -5,11 +5,9 @@
 nothing and loads no engine.
 """
 
-from pz_envs import _legacy
 from pz_envs.imports import pause_gc
 
 with pause_gc():
-    _legacy.forward_old_names()
     from pz_envs.catalog import families, find, make_env, missing, register_all, rows
     from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
     from pz_envs.families import EnvRow, Family

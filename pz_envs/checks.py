@@ -32,11 +32,11 @@ import gymnasium
 import numpy as np
 
 from pz_envs._advice import list_advice
-from pz_envs._legacy.added_fields import added_from
 from pz_envs._wrapped import as_text_env
 from pz_envs.catalog import find, make_env, make_wrapped, split_kwargs
 from pz_envs.errors import EnvError, PzError
 from pz_envs.imports import pause_gc
+from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.process import Worker
 from pz_envs.seeding import generator
 from pz_envs.textenv import INFO_KEYS, AdaptedEnv, Info, TextEnv
@@ -79,7 +79,7 @@ _TRANSCRIPT_S = 120.0
 _CHECK_S = 900.0
 
 
-@added_from("advice")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Report:
     """What was checked of which environment, what did not apply, and how long it took.

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from pz_envs._legacy.added_fields import added_from
+from pz_envs.pickles import unpickle_with_defaults
 
 Kwargs = Mapping[str, Any]
 
@@ -178,7 +178,7 @@ class Prompt(NamedTuple):
         return self.user.format(observation=observation) + shown
 
 
-@added_from("has_rooms", "_task_sets")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Family:
     """Environments that share an engine and the meaning of their score.

@@ -26,12 +26,12 @@ from numpy.typing import NDArray
 from pz_envs._actions import Actions, name_toy_game
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs._info_sources import forget_info, source_of
-from pz_envs._legacy.added_fields import added_from
 from pz_envs._purpose import add_split
 from pz_envs._rendering import as_text, render_text, warn_of_lost_observation
 from pz_envs._shared_text import register_shared_memory
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, EnvError, did_you_mean
+from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.replies import CutReply, Reply, match_listed, parse_reply, was_cut
 from pz_envs.seeding import EpisodeSeeds, derive_seed, task_at
 
@@ -95,7 +95,7 @@ create_zero_array.register(TextSpace, lambda space: "")
 register_shared_memory(TextSpace)
 
 
-@added_from("truncated")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """What a family's engine reports after a start or a command.

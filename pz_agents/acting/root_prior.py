@@ -12,7 +12,7 @@ import numpy as np
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids
 from pz_agents.worldmodel.texts import PooledStates
-from pz_envs._legacy.added_fields import added_from
+from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.textenv import TextEnv
 
 OFFER = "pz/offer"
@@ -66,7 +66,7 @@ class Arrival(NamedTuple):
     has_ended: bool = False
 
 
-@added_from("slot")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class PriorInput:
     """The state at the root of a search, as a prior sees it.
@@ -115,7 +115,7 @@ class Samples(NamedTuple):
     has_greedy: bool = False
 
 
-@added_from("samples")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class ActionScores:
     """A prior's scores for the commands of one state.

@@ -19,7 +19,7 @@ from pz_agents.algorithms.credit import Advantages
 from pz_agents.errors import AlgorithmError
 from pz_agents.models._choices import Choices
 from pz_agents.types import Ids, LogProbs, Sample, Trajectory, shared_length
-from pz_envs._legacy.added_fields import added_from
+from pz_envs.pickles import unpickle_with_defaults
 
 Imitated = Literal["quotes", "observations"]
 
@@ -31,7 +31,7 @@ class TurnValuesError(AlgorithmError, ValueError):
     """Values do not fit the turns of their episode."""
 
 
-@added_from("stale")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class TrainRow:
     """One sequence to train on; all arrays are [L] and indexed by the token they describe.

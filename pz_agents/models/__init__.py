@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from urllib.parse import quote, unquote_plus
 
-from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.errors import ModelError
 from pz_agents.models._recipes import PREFIX as _RECIPE
 from pz_agents.models._recipes import find_recipe_model as find_recipe_model
@@ -90,7 +89,6 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     Raises:
         ModelError: there is no such model, or it cannot be loaded.
     """
-    spec = follow_run_name(spec)
     kind = KINDS.get(spec.partition(":")[0])
     if kind is not None:
         model: LanguageModel = load_object(kind.load)(spec, device=device)
@@ -175,7 +173,7 @@ def check_model(spec: str) -> Path:
 
 def find_hub_weights(spec: str) -> HubModel | None:
     """Return the revision on the hub that has all weights of the local model ``spec``, if any."""
-    folder = model_folder(follow_run_name(spec), weights=False)
+    folder = model_folder(spec, weights=False)
     return None if is_adapter(folder) else read_reference(folder) or parse_own_snapshot(folder)
 
 

@@ -22,7 +22,7 @@ from pz_agents.models.chat.message import ToolCall as ToolCall
 from pz_agents.models.grammar import Grammar, check_grammar
 from pz_agents.models.stop_texts import StopRule
 from pz_agents.types import Finish, Ids, LogProbs, Sample
-from pz_envs._legacy.added_fields import added_from
+from pz_envs.pickles import unpickle_with_defaults
 
 if TYPE_CHECKING:
     from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pz_agents.models.chat.tool_calls import ToolFormat
 
 
-@added_from("grammar")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class GenerateRequest:
     """One completion to sample.
@@ -73,7 +73,7 @@ class Usage(NamedTuple):
     sampled_tokens: int
 
 
-@added_from("masks")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class Completion:
     """What was sampled.

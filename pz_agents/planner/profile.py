@@ -20,7 +20,6 @@ from pz_agents.planner.reader.tokens import (
 )
 from pz_agents.planner.replay import Episode, View
 from pz_agents.planner.tuning import Tuning
-from pz_envs._legacy.added_fields import added_from
 
 MAX_CANDIDATES = 48
 """Most commands that the critic is asked about in an imagined state."""
@@ -34,7 +33,6 @@ _OTHER_RESULTS = {"list": 0.1, "observation": 0.33}
 """The share of repeated commands that may have another result in the same situation."""
 
 
-@added_from("win_rate")
 @dataclass(frozen=True, slots=True)
 class Profile:
     """The measurements.

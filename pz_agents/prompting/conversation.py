@@ -34,11 +34,11 @@ from pz_agents.prompting._command_forms import (
 )
 from pz_agents.prompting._example_replies import write_example
 from pz_agents.types import Ids, Step, Turn, shared_length
-from pz_envs._legacy.added_fields import added_from
 from pz_envs._thoughts import drop_thoughts
 from pz_envs.catalog import families
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import Prompt
+from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.replies import parse_reply
 
 _THINK_THEN_ACT = """\
@@ -70,7 +70,7 @@ NATIVE = "native"
 _logger = logging.getLogger(__name__)
 
 
-@added_from("correction", "forms")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Template:
     """How a turn becomes a message.

@@ -25,8 +25,8 @@ from pz_agents.errors import Failure
 from pz_agents.models.records import Noted, collect_records
 from pz_agents.rollout.request_log import mark_cut
 from pz_agents.types import Action, Episode, Step, Trajectory, Truncation, Turn
-from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, EnvError
+from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import Info, TextEnv, pay_at_cut
 
@@ -79,7 +79,7 @@ class Watch(Protocol):
         """Return why the episode ends after ``steps``, or an empty string."""
 
 
-@added_from("watch")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
 class Resume:
     """Where an episode begins that goes on from the middle of an earlier one.

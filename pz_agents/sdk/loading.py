@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from pz_agents._interleave import await_in_owner
 from pz_agents._legacy.names import CURRENT_MODULES
-from pz_agents._legacy.run_names import follow_run_name
 from pz_agents._user_code import describe_error, is_pz_object
 from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
@@ -133,7 +132,7 @@ def load_agent(
         AgentError: no such name, file or attribute; it fails when called; it has no usable
             ``act``; it needs a model and there is none.
     """
-    spec = follow_run_name(os.fspath(spec))
+    spec = os.fspath(spec)
     agent = construct_agent(spec, model=model, kwargs=kwargs)
     if not is_run(spec) and (memory := find_memory(model, agent)):
         agent = _load(_LEARNER)(spec, model, kwargs or {}).freeze(memory)

@@ -22,7 +22,6 @@ from pz_agents.sdk.loading import BUILT_IN, agent_names, is_run, needs_model
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_envs._editions import edition_of
-from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
 
@@ -112,7 +111,6 @@ class Tasks(Settings):
         return {key: value for key, value in dump(self).items() if value is not None}
 
 
-@added_from("agent_kwargs")
 @dataclass(frozen=True, slots=True)
 class Filled:
     """The values in a cell that pz has filled in, and the user did not write.

@@ -34,8 +34,8 @@ from pz_bench.scores.instances import (
 from pz_bench.scores.listing import Listing, how_listed
 from pz_bench.scores.returns import ReturnRange
 from pz_bench.store import CellResult, EpisodeRecord
-from pz_envs._legacy.added_fields import added_from
 from pz_envs.families import EnvRow
+from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.twx.repeats import first_equal_task
 
 BEST_STEPS = 100
@@ -50,7 +50,7 @@ _SEARCHED = ("evaluator_step/searched", "collector_iter/searched_mean")
 _Method = Literal["wilson", "bootstrap", "constant", "seeds"]
 
 
-@added_from("training_cpu_seconds", "seed_values")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Score:
     """What one row reached on one environment.

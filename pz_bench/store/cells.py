@@ -35,10 +35,10 @@ from pz_bench.store.files import (
     parse_versioned,
 )
 from pz_bench.store.progress import RATE_LIMITED, is_rate_limited
-from pz_envs._legacy.added_fields import added_from
 from pz_envs._version import PACKAGES, VERSION
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
+from pz_envs.pickles import unpickle_with_defaults
 
 Status = Literal["done", "partial", "failed", "not_run"]
 
@@ -52,7 +52,7 @@ _OPTIONAL = (
 )
 
 
-@added_from("training_cpu_seconds", "included", "regraded", "evaluation")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class CellResult:
     """A cell and what is known of it: ``cell.json``, and its episodes where they were read too.

@@ -32,7 +32,6 @@ from pz_bench.store.files import (
     parse_versioned,
 )
 from pz_bench.store.spending import read_spending
-from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import write_atomic
 
@@ -45,7 +44,6 @@ _MARKS = (
 )
 
 
-@added_from("included")
 @dataclass(frozen=True, slots=True)
 class SuiteCell:
     """A cell's place in a suite.
@@ -77,7 +75,6 @@ class SuiteCell:
     included: bool = False
 
 
-@added_from("display_names")
 @dataclass(frozen=True, slots=True)
 class Suite:
     """The cells of one leaderboard, in order.

@@ -35,7 +35,7 @@ from pz_agents.training.verdict.samples import (
     paired_sign,
 )
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
-from pz_envs._legacy.added_fields import added_from
+from pz_envs.pickles import unpickle_with_defaults
 
 VERDICT = "verdict.json"
 
@@ -52,7 +52,7 @@ _MAX_EPISODES_PER_TASK = 2
 _SIGN_WORDS = {1: "clearly better than", 0: "not clearly different from", -1: "clearly worse than"}
 
 
-@added_from("never_wins", "only_avoids_costs")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Comparison:
     """The three players in one environment.
@@ -181,7 +181,7 @@ class Comparison:
         return "" if episodes == self.after[self.measure].episodes else f"  ({episodes} episodes)"
 
 
-@added_from("warm_start")
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class Verdict:
     """Whether a run learned. ``print`` shows it as the command line does.

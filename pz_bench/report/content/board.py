@@ -17,7 +17,6 @@ from pz_bench.scores.returns import ReturnRange
 from pz_bench.stats import Aggregate, Standing
 from pz_bench.store import CellResult
 from pz_envs._editions import OTHER_DATA
-from pz_envs._legacy.added_fields import added_from
 
 THRESHOLDS = tuple(round(0.02 * step, 2) for step in range(51))
 """Scores at which a performance profile is taken."""
@@ -32,7 +31,6 @@ MOST_COLUMNS = 9
 """Environments in a page's first table; so many fit a window of 1,280 pixels."""
 
 
-@added_from("display_name", "subset_of")
 @dataclass(frozen=True, slots=True)
 class Environment:
     """A column: one environment of the suite and what its number means.
@@ -110,7 +108,6 @@ class FamilyMean:
     high: float | None
 
 
-@added_from("models")
 @dataclass(frozen=True, slots=True)
 class Row:
     """One line of the table.
@@ -195,7 +192,6 @@ class Row:
         return next((score for score in self.scores if score.environment == environment), None)
 
 
-@added_from("evaluation_bands")
 @dataclass(frozen=True, slots=True)
 class Curve:
     """One row's training on one environment, a mean over ``seeds`` seeds.
@@ -407,7 +403,6 @@ class PartRow:
     ahead_in: tuple[str, ...]
 
 
-@added_from("folded", "subsets")
 @dataclass(frozen=True, slots=True)
 class Part:
     """One of the tables that the matrix asks for, with its rows ranked on its columns alone.
@@ -493,7 +488,6 @@ class Standings:
     notes: tuple[str, ...]
 
 
-@added_from("simulation_curves", "display_names")
 @dataclass(frozen=True, slots=True)
 class Leaderboard:
     """Everything a report shows; made of plain values, but for ``origin``.
