@@ -24,7 +24,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_envs._legacy.own_files import has_own_file
 from pz_envs.errors import ConfigError, DataError, InfraError, did_you_mean
 from pz_envs.families import DataFile, Dataset, TaskHashes, TaskSet
 from pz_envs.files import NoLocksError, locked, sha256_file, write_atomic
@@ -68,9 +67,9 @@ def data_root() -> Path | None:
     return next(iter(_roots()), None)
 
 
-def find_file(folder: str, name: str) -> Path | None:
-    """Return the first file ``name`` in ``folder`` of ``$PZ_DATA`` or the cache, or None."""
-    paths = (root / folder / name for root in _roots())
+def find_file(folder: str, name: str, *others: str) -> Path | None:
+    """Return the file ``name`` or one of ``others`` in ``folder``; ``$PZ_DATA``'s comes first."""
+    paths = (root / folder / file for root in _roots() for file in (name, *others))
     return next((path for path in paths if path.is_file()), None)
 
 
@@ -163,8 +162,6 @@ def get(
     """
     dataset, files = dataset_for(name)
     folder = cache_dir() / "data" / dataset.folder
-    if len(files) > 1:
-        files = tuple(file for file in files if not has_own_file(f"{dataset.folder}/{file.name}"))
     current = files[0]
 
     def on_file(file: DataFile) -> None:

@@ -21,8 +21,8 @@ class Origin:
     instruction: the task's rules.
     prefixes: [L] what the model thought before each turn; None where the prompt says it all.
     env, env_seed: the game's id and what decided the episode, so that it can be played again.
-    observations: [L] what the environment said before each turn; empty in replays of formats 0, 1.
-    game: the environment's family and reply tag; stored since format 3.
+    observations: [L] what the environment said before each turn.
+    game: the environment's family and reply tag.
     played_as: the game's id when the episode was played, if the game's file has moved since.
     """
 

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import pickle
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import torch
 
-from pz_agents._legacy.stored_runs import upgrade_rooms
 from pz_agents.algorithms import find_trainer
 from pz_agents.config import parse_settings
 from pz_agents.models.files.commits import name_commits, read_commits
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import check_json_format, read_versioned_json
-from pz_envs._formats import FORMAT_KEY, NewerFormatError
+from pz_agents.training._run_files import check_json_format, read_config_json, read_json
+from pz_envs._formats import NewerFormatError
 from pz_envs.errors import ConfigError, DataError
 
 
@@ -49,23 +49,18 @@ def find_start(settings: Any) -> Path | None:
 
 def read_settings(policy: Path) -> Any:
     """Return the settings of the run that trained a policy."""
-    saved = upgrade_rooms(_read_versioned_part(policy, "config.json"))
-    del saved[FORMAT_KEY]
+    saved = read_part(policy, "config.json", read_config_json)
     saved = name_commits(saved, read_commits(policy))
     kind = find_trainer({"algorithm": "unizero", **saved}).Settings
     return parse_settings(kind, {**saved, "preset": ""}, str(policy))
 
 
-def read_part(policy: Path, name: str) -> dict[str, Any]:
+def read_part(
+    policy: Path, name: str, read: Callable[[Path], dict[str, Any]] = read_json
+) -> dict[str, Any]:
     """Return the JSON file ``name`` of a policy's folder."""
-    values = _read_versioned_part(policy, name)
-    del values[FORMAT_KEY]
-    return values
-
-
-def _read_versioned_part(policy: Path, name: str) -> dict[str, Any]:
     try:
-        return read_versioned_json(policy / name)
+        return read(policy / name)
     except NewerFormatError:
         raise
     except DataError as error:

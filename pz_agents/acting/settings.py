@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from typing import Any, Literal
+from typing import Literal
 
 import pydantic
 
@@ -43,14 +43,6 @@ class PlaySettings(RunSettings):
     learns_from: Literal["score", "reward"] = "score"
     """What a turn earns. `score`: its gain in score. `reward`: the game's reward or, where that is
     0, the gain in score. The planner's networks always take the latter."""
-
-    def identity(self) -> dict[str, Any]:
-        """Return what weights depend on; later settings only if they are set, so that ids stay."""
-        values = super().identity()
-        for name in ("read_visit", "old_rooms", "learns_from"):
-            if values[name] == PlaySettings.model_fields[name].default:
-                del values[name]
-        return values
 
     @property
     def games(self) -> tuple[str, ...]:

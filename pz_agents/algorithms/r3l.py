@@ -60,27 +60,10 @@ class Options(RetryOptions, opmd.MirrorOptions):
     """Weight of the loss on reflection and retry (meta) sequences; 0: none; `advantage`: ordinary
     ones with `success_advantage`."""
 
-    defaults: Literal["released", "legacy"] = "released"
-    """Whose defaults a run takes: those of R3L's released code, or those of earlier pz releases
-    (`guidance` system; for `r3l` also `meta_weight` 0.1, `reflection_temperature` 0.7 and
-    `outcome` report)."""
-
     @property
     def selects_by_reward(self) -> bool:
         """Whether a reward that reaches a mark decides what is learned from."""
         return True
-
-    @pydantic.model_validator(mode="before")
-    @classmethod
-    def _accept_meta(cls, values: Any) -> Any:
-        """Take `meta`, which said before how `meta_weight` was meant."""
-        values = dict(values)
-        meta = values.pop("meta", None)
-        if meta == "sft" and values.get("meta_weight") == "advantage":
-            values["meta_weight"] = 0.1
-        elif meta not in (None, "sft"):
-            values["meta_weight"] = 0.0 if meta in ("off", False) else meta
-        return values
 
 
 _TRINITY: Mapping[str, Any] = {

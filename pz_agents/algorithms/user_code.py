@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from pz_agents._legacy.sampled_divergence import keep_sampled_divergence
 from pz_agents._user_code import is_pz_module, is_pz_object
 from pz_agents.algorithms.context import CreditContext, takes_context
 from pz_agents.algorithms.parts import Algorithm, Credit
@@ -60,7 +59,7 @@ def load_user_algorithm(name: str) -> Algorithm:
     namespace = load_object(f"{place}:__dict__")
     value = load_object(name) if attribute.partition(".")[0] in namespace else None
     if isinstance(value, Algorithm):
-        return guard_parts(value._replace(defaults=keep_sampled_divergence(value.defaults)), name)
+        return guard_parts(value, name)
     defined = algorithms_in(place)
     problem = (
         f"{place} has no `{attribute}`.{did_you_mean(attribute, defined)}"

@@ -78,7 +78,6 @@ def choose_settings(
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
-    from pz_agents._legacy.last_env import keep_last_env
     from pz_agents.policy_records.play import PlayRecord
     from pz_agents.training.configure.loading import build_settings, change_settings, read_settings
     from pz_agents.training.ending import read_ending
@@ -90,7 +89,6 @@ def choose_settings(
         changes = _read_options(options, data_split="both")
         changed = change_settings(saved, changes, read_ending(out, saved))
         return keep_stored_values(changed, out, resume), out
-    options = keep_last_env(options, out)
     source = str(options["config"] or "train")
     given = _read_options(options, data_split="both")
     named = given.pop("out", None)

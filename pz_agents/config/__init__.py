@@ -194,46 +194,29 @@ def old_names() -> Mapping[str, Mapping[str, list[str]]]:
     return {tool: names for tool, names in _names().items() if tool != "accepted"}
 
 
-def accepted_names(algorithm: str) -> Mapping[str, Any]:
-    """Return the second names that an algorithm's settings may be given by, and their places."""
-    names: Mapping[str, Any] = _names()["accepted"].get(algorithm, {})
+def accepted_names(algorithm: str) -> Mapping[str, str]:
+    """Return another tool's names that an algorithm takes as settings, each with its own name."""
+    names: Mapping[str, str] = _names()["accepted"].get(algorithm, {})
     return names
 
 
 def accept_names(algorithm: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return ``values`` with what second names say at its place.
+    """Return ``values`` with each of the ``accepted_names`` replaced by the setting's own.
 
     Raises:
-        ConfigError: a setting has two different values under its two names, or an old one is no
-            longer possible.
+        ConfigError: a setting has two different values under its two names.
     """
-    found = dict(values)
-    for name, place in accepted_names(algorithm).items():
-        if name not in found:
+    renamed = dict(values)
+    for name, setting in accepted_names(algorithm).items():
+        if name not in renamed:
             continue
-        value = found.pop(name)
-        if isinstance(place, Mapping):
-            if str(value).lower() not in place:
-                raise ConfigError(f"`{name}` is {value!r}; allowed are {', '.join(place)}")
-            found |= place[str(value).lower()]
-            continue
-        section, _, key = place.rpartition(".")
-        inner = found.get(section, {}) if section else found
-        inner = inner.model_dump(exclude_unset=True) if isinstance(inner, Settings) else inner
-        old = inner.get(key)
-        if place == "root.mode":  # the one name whose values are others: a switch
-            if not isinstance(value, bool):
-                raise ConfigError(f"{name} is true or false; got {value!r}")
-            value = "off" if not value else "mix" if old in (None, "off") else old
-        if old not in (None, value):
+        value = renamed.pop(name)
+        if renamed.setdefault(setting, value) != value:
             raise ConfigError(
-                f"`{name}` and `{place}` ({old!r}) are one setting and differ; leave one out"
+                f"`{name}` and `{setting}` ({renamed[setting]!r}) are one setting and differ; "
+                "leave one out"
             )
-        if section:
-            found[section] = {**inner, key: value}
-        else:
-            found[key] = value
-    return found
+    return renamed
 
 
 def has_place(kind: type[pydantic.BaseModel], place: str) -> bool:

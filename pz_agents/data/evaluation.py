@@ -13,12 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pz_agents._legacy.stored_runs import upgrade_datasets
 from pz_agents.data.env import make_source
 from pz_agents.data.layouts import WholeChatError
 from pz_agents.data.mixture import Mixture
 from pz_agents.data.own_files import describe_selection
 from pz_agents.data.table import Purpose, has_rows_with, select_rows
+from pz_agents.migrate import upgrade_settings
+from pz_envs._formats import FORMAT_KEY
 from pz_envs._records.splits import check_split
 from pz_envs.errors import DataError
 
@@ -60,7 +61,7 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
     run = read_run(model)
     if selection.total and any(_trains_on_all(entry, path) for entry in run.get("datasets") or ()):
         lines.append(f"{model} was trained on all of {path}, so the score is on training data")
-    stored = upgrade_datasets(run)
+    stored = run.get("datasets") or ()
     if any(not entry.get("join_columns", True) for entry in stored) and source.join_columns:
         unjoined = source.model_copy(update={"join_columns": False})
         with contextlib.suppress(DataError):
@@ -90,7 +91,7 @@ def read_run(model: str | None) -> Mapping[str, Any]:
         except (OSError, ValueError):
             continue
         if isinstance(settings, dict) and "algorithm" in settings:
-            return settings
+            return upgrade_settings(settings, settings.get(FORMAT_KEY))
     return {}
 
 

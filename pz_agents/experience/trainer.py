@@ -44,7 +44,7 @@ from pz_agents.sdk.object_names import name_of
 from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost, list_names
 from pz_agents.sdk.sharing import SHARED, SharingWatch
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training._run_files import read_config_json, read_json, write_json
 from pz_agents.training.run_notes import RolloutSample
 from pz_agents.training.settings import RunSettings
 from pz_agents.training.trainer import Trainer
@@ -169,7 +169,7 @@ class LearnTrainer(Trainer):
     def player(folder: Path, agent: Any = None, **kwargs: Any) -> FrozenAgent:
         """Return the frozen agent of a run. ``agent`` replaces its code; ``kwargs`` go to it."""
         policy = _find_policy(folder)
-        settings = read_json(policy / "config.json")
+        settings = read_config_json(policy / "config.json")
         kwargs.pop("slots", None)  # a copy is made for each episode
         settings["agent_kwargs"] |= kwargs
         if agent is not None:

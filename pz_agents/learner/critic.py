@@ -16,7 +16,6 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.algorithms import CriticRule, load_algorithm
 from pz_agents.algorithms.losses import Loss
 from pz_agents.algorithms.rows import TrainRow
@@ -43,6 +42,7 @@ from pz_agents.models.transformers import Origin, TransformersModel, default_dev
 from pz_agents.models.weights.adapters import add_adapter, merged_state
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.settings import TrainSettings, algorithm_options
+from pz_agents.training.weights_once import restore_saved
 from pz_agents.types import Trajectory
 from pz_envs.seeding import derive_seed
 
@@ -192,7 +192,7 @@ class Critic(RowUpdater):
     def load(self, folder: Path, state: Mapping[str, Any]) -> None:
         """Go on from what ``save`` wrote into ``folder`` and from ``state()``."""
         saved = {**read_tensors(folder / "optimizer" / "critic.pt"), "state": state}
-        self.resume(upgrade_updater_state(saved, self.module, folder / "critic"), folder)
+        self.resume(restore_saved(saved, self.module, folder / "critic"), folder)
 
     def _shuffle(self, rows: Sequence[TrainRow]) -> NDArray[np.intp]:
         """Shuffle whole groups where tries pay, so that only one mini-batch reads a prompt.

@@ -12,7 +12,6 @@ import math
 import warnings
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,8 +28,7 @@ from transformers import (
 )
 from transformers.trainer_utils import TrainOutput
 
-from pz_agents._legacy.trl_options import keep_stored_loss, translate_as_before
-from pz_agents.algorithms import Algorithm, load_algorithm, name_algorithm
+from pz_agents.algorithms import Algorithm, name_algorithm
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.models import load_models
@@ -39,7 +37,7 @@ from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_f
 from pz_agents.training.checkpoint import last_step, steps_in, write_folder
 from pz_agents.training.configure.loading import parse_run_settings
 from pz_agents.training.resuming import keep_stored_values
-from pz_agents.training.settings import TrainSettings, algorithm_options
+from pz_agents.training.settings import TrainSettings
 from pz_agents.training.trainer import AfterStep, Collect, Learn
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
@@ -101,7 +99,6 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
             raise ConfigError("EpisodeTrainer has pz's learner; for `backend`, use pz_agents.train")
         check(chosen, plays=chosen.runtime == "local")
         self._load(chosen, Path(args.output_dir), args, callbacks)
-        self._translations = chosen, translate_as_before(chosen, args, given)
 
     @classmethod
     def of_settings(cls, settings: TrainSettings, folder: Path) -> EpisodeTrainer:
@@ -119,7 +116,6 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
     ) -> None:
         """Load the models and set up TRL's loop; without ``args`` nothing is logged or shown."""
         self.settings = settings
-        self._translations = settings, settings
         self._tells_callbacks = args is not None
         self._saved_step = 0
         self.models = load_models(settings)
@@ -171,7 +167,6 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         kinds = {None: "auto", True: "must", False: "never"}
         resume = kinds.get(resume_from_checkpoint, str(resume_from_checkpoint))  # type: ignore[arg-type]
         folder = Path(self.args.output_dir)
-        self._choose_loss(folder, resume)
         if (kept := keep_stored_values(self.settings, folder, resume)) != self.settings:
             callbacks = self.callback_handler.callbacks
             self._load(kept, folder, self.args)  # the models were loaded for the other values
@@ -186,13 +181,6 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         if (verdict := policy.verdict) is not None:
             logs = {**logs, **verdict.metrics()}
         return TrainOutput(self.state.global_step, logs.get("train_loss", math.nan), logs)
-
-    def _choose_loss(self, folder: Path, resume: str) -> None:
-        """Take the loss that a stored run of an earlier release began with."""
-        chosen = keep_stored_loss(*self._translations, folder, resume)
-        if self.settings in self._translations and chosen != self.settings:
-            self.settings, loss = chosen, load_algorithm(chosen.algorithm).loss
-            self.updater.loss = partial(loss, options=algorithm_options(chosen))
 
     def _announce_checkpoint(self) -> None:
         """Call ``on_save`` if a checkpoint is new. Meanwhile TRL's name for it links to it."""

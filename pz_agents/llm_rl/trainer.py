@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.algorithms import ALGORITHMS, imitates, learns_from_rewards
 from pz_agents.algorithms.context import CreditContext, assign_credit
 from pz_agents.algorithms.penalty_probe import ignores_penalty
@@ -551,9 +550,7 @@ class LanguageModelTrainer(Trainer):
         state = read_tensors(resumed / "training_state.pt")
         optimizer = read_tensors(resumed / "optimizer" / "state.pt")
         saved = {**state, "optimizer": optimizer, "state": state["learner"]}
-        module = self.learner.module
-        upgraded = upgrade_updater_state(saved, module, resumed / "policy")
-        self.learner.resume(restore_saved(upgraded, resumed / "policy"), resumed)
+        self.learner.resume(restore_saved(saved, self.learner.module, resumed / "policy"), resumed)
         self.state.read(resumed)
         if self.critic is not None:
             self.critic.load(resumed, state["critic"])

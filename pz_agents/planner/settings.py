@@ -113,13 +113,6 @@ class PlannerSettings(PlaySettings):
             return "`search=environment` uses no memory; leave `memory=always` out"
         return None
 
-    def identity(self) -> dict[str, Any]:
-        """Return the settings that weights depend on."""
-        values = super().identity() | {"stop_early": self.stop_early}
-        if self.search not in ("mcts", "blind"):
-            del values["simulations"]
-        return values
-
     @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
         values = {"stop_early": "steps" not in values, **values}

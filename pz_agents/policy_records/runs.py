@@ -6,7 +6,9 @@ import os
 from pathlib import Path
 from typing import Any
 
+from pz_agents.migrate import upgrade_settings
 from pz_agents.models.files.folders import read_config
+from pz_envs._formats import FORMAT_KEY
 
 
 def read_run_settings(folder: str | Path) -> dict[str, Any] | None:
@@ -25,7 +27,7 @@ def read_run_settings(folder: str | Path) -> dict[str, Any] | None:
         if str(folder) and os.path.isfile(place / "config.json"):
             settings = read_config(place / "config.json")
             if isinstance(settings.get("algorithm"), str):
-                return settings
+                return upgrade_settings(settings, settings.get(FORMAT_KEY))
     return None
 
 

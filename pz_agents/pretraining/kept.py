@@ -14,8 +14,6 @@ import os
 from pathlib import Path
 from typing import Any
 
-from pz_agents._legacy.recipe_defaults import FIRST_DEFAULTS
-from pz_agents.config import Settings
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.pretraining._recipe import Recipe, make_record, read_recipe
 from pz_agents.sdk.sources import named_paths, source_hash
@@ -25,7 +23,7 @@ from pz_envs.datasets import cache_dir, hash_content
 from pz_envs.files import write_atomic
 
 REVISION = 0
-"""Raise it when a change of the pretraining code gives a recipe other weights; a test notices."""
+"""Raise it when a new default or new code gives a recipe other weights; a test notices."""
 
 _ONE_TURN_FAMILIES = ("countdown", "math")
 _USED_TURNS = 0.5
@@ -45,7 +43,10 @@ class KeptModel:
     def __init__(self, name: str) -> None:
         self.name = Path(name).stem
         self.recipe = read_recipe(name)
-        values = _hash_files(_list_changed(self.recipe))
+        changed = self.recipe.model_dump(
+            mode="json", exclude_defaults=True, exclude={"trial_episodes"}
+        )
+        values = _hash_files(changed)
         text = json.dumps(values | ({"revision": REVISION} if REVISION else {}), sort_keys=True)
         self.identity = hashlib.sha256(f"recipe {text}".encode()).hexdigest()[:16]
 
@@ -93,19 +94,6 @@ class KeptModel:
         places = filter(None, map(_users_code, names))
         named = ((place, path) for place in places for path in named_paths(place))
         return {key: hash_content(Path(key[1])) for key in named if os.path.isfile(key[1])}
-
-
-def _list_changed(settings: Settings) -> dict[str, Any]:
-    """Return the values that differ from the first defaults, so a new default gives a new id."""
-    values = settings.model_dump(mode="json", exclude_defaults=True, exclude={"trial_episodes"})
-    for name, value in settings:
-        if name in FIRST_DEFAULTS and value == FIRST_DEFAULTS[name]:
-            values.pop(name, None)
-        elif name in FIRST_DEFAULTS:
-            values.setdefault(name, value)
-        elif name == "demonstrations" and value:
-            values[name] = list(map(_list_changed, value))
-    return values
 
 
 def _users_code(name: str) -> str:

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Literal
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_agents._legacy.checkpoints import upgrade_priorzero_state
 from pz_agents.algorithms.losses import (
     Loss,
     Tokens,
@@ -32,6 +31,7 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.errors import ModelError
 from pz_agents.learner.batching import Step
 from pz_agents.learner.command_imitation import ImitatingUpdater, Imitation
+from pz_agents.migrate import upgrade_language_state
 from pz_agents.models import untrainable
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import Decision
@@ -203,8 +203,8 @@ class LanguageLearner(ImitatingUpdater):
     def load(self, folder: Path) -> None:
         """Go on from ``save``, bit for bit; what the KL is to stays as it was."""
         folder = Path(folder)
-        saved = upgrade_priorzero_state(read_tensors(folder / _STATE), self.module, folder)
+        saved = upgrade_language_state(read_tensors(folder / _STATE))
         if saved.get("token_limit") != self.options.max_tokens_per_microbatch:
-            saved["state"]["budget"] = self.budget  # before format 6 it counted decisions
-        self.resume(restore_saved(saved, folder / "model"), folder)
+            saved["state"]["budget"] = self.budget
+        self.resume(restore_saved(saved, self.module, folder / "model"), folder)
         self.model.version += 1

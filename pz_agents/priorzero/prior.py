@@ -27,7 +27,6 @@ from typing import Any, NamedTuple, TypeVar, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_agents._legacy.priorzero import use_old_judge
 from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.errors import EngineStartError, ModelError
 from pz_agents.models._scoring import score_batch
@@ -132,7 +131,6 @@ class LanguagePrior:
     """Tokens of all its proposals, thoughts and ranked lists so far. Scoring samples none."""
 
     def __init__(self, model: LanguageModel, settings: LanguageSettings) -> None:
-        use_old_judge(self)
         _warn_of_other_prompt(model, settings)
         self.model, self.settings = model, settings
         self._writes = settings.reasoning

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import sys
-from typing import Any, Literal, Self
+from typing import Literal, Self
 
 from pydantic import Field, field_validator, model_validator
 
-from pz_agents._legacy.run_settings import merge_reasoning_into_kind
 from pz_agents.config import Settings
 from pz_agents.priorzero.own_prompt import reads_transcripts
 from pz_agents.priorzero.served import is_chat_only
@@ -113,12 +112,6 @@ class LanguageSettings(Settings):
     def _with_long_replies(self) -> LanguageSettings:
         is_default = self.max_new_tokens == type(self).model_fields["max_new_tokens"].default
         return self.model_copy(update={"max_new_tokens": _LONG_REPLY}) if is_default else self
-
-    @model_validator(mode="before")
-    @classmethod
-    def _read_reasoning(cls, values: Any) -> Any:
-        """Take `reasoning: true` with kind ``score``, as earlier versions had it, as ``reason``."""
-        return merge_reasoning_into_kind(values)
 
     @model_validator(mode="after")
     def _check_jump(self) -> Self:

@@ -8,7 +8,6 @@ from itertools import cycle, islice
 
 import numpy as np
 
-from pz_agents._legacy.priorzero import observation_of_state
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
@@ -17,15 +16,12 @@ from pz_agents.worldmodel.texts import Texts
 class ReplayView:
     """A replay's turns as a language model sees them; its segments have an ``Origin``.
 
-    With ``read_instruction`` the states' texts begin with the instruction. ``newest`` limits draws
-    to so many of the latest turns; 0: all can be drawn.
+    ``newest`` limits draws to so many of the latest turns; 0: all can be drawn.
     """
 
-    def __init__(
-        self, replay: Replay, texts: Texts, *, read_instruction: bool, newest: int = 0
-    ) -> None:
+    def __init__(self, replay: Replay, texts: Texts, *, newest: int = 0) -> None:
         self._newest = newest
-        self._replay, self.texts, self._read_instruction = replay, texts, read_instruction
+        self._replay, self.texts = replay, texts
 
     def draw(self, count: int, random: np.random.Generator) -> list[tuple[Segment, int]]:
         """Return drawn turns, each with its segment and at most once if there are enough."""
@@ -61,12 +57,12 @@ class ReplayView:
         """Return a turn as a language model sees it, with up to ``history`` past turns."""
         shown = range(max(turn - history, 0), turn)
         return PriorInput(
-            self._observation(segment, turn),
+            segment.origin.observations[turn],
             segment.origin.instruction,
             self._listed(segment, turn),
             tuple(
                 (
-                    self._observation(segment, past),
+                    segment.origin.observations[past],
                     self.texts.string(segment.actions[past]),
                     segment.rewards[past],
                 )
@@ -85,13 +81,3 @@ class ReplayView:
         """Return the commands that the model was shown: none where it sampled them."""
         is_sampled = segment.search_at(turn).is_sampled.any()
         return () if is_sampled else self.strings(segment.lists[turn])
-
-    def _observation(self, segment: Segment, turn: int) -> str:
-        """Return what the environment said before a turn."""
-        if segment.origin.observations:
-            return str(segment.origin.observations[turn])
-        return observation_of_state(
-            self.texts.string(segment.observations[turn]),
-            self.strings(segment.lists[turn]),
-            segment.origin.instruction if self._read_instruction else None,
-        )

@@ -26,7 +26,7 @@ from typing import Any, Literal, get_args
 
 import numpy as np
 
-from pz_agents._legacy.failures import add_failure
+from pz_agents.migrate import upgrade_episode
 from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.types import Ids, LogProbs, Sample, Step, Trajectory, shared_length
 from pz_envs._formats import NewerFormatError
@@ -579,7 +579,7 @@ def decode(blob: bytes) -> Trajectory:
         if plain["sample"] is not None:
             plain["sample"] = _read_sample(plain["sample"], next(arrays))
         steps.append(Step(**plain, other_samples=others))
-    return Trajectory(**add_failure(document), steps=tuple(steps))
+    return Trajectory(**upgrade_episode(document), steps=tuple(steps))
 
 
 def _read_sample(plain: dict[str, Any], arrays: tuple[Ids, Ids, LogProbs]) -> Sample:

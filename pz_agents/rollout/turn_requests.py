@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from pz_agents._legacy.failures import read_failure
 from pz_agents.errors import AgentError, Failure, ModelError
 from pz_agents.models.records import Noted, collect_records
 from pz_agents.rollout.failures import find_request_error
@@ -57,7 +56,7 @@ class TurnRequests:
     def explain(self, key: str, error: Exception) -> tuple[Failure, Mapping[str, Any] | None]:
         """Return the failure of the episode ``key``, and the notes of the turn that failed."""
         noted, cause = self._noted.pop(key, []), find_request_error(error)
-        failure = read_failure(cause) if cause else "agent"
+        failure = cause.failure if cause else "agent"
         if isinstance(error, AgentError) and error._turn_notes:
             return failure, error._turn_notes
         record = cause.record if isinstance(cause, ModelError) else None

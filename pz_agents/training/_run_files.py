@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from pz_agents.migrate import upgrade_settings
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
@@ -40,6 +41,18 @@ def read_versioned_json(path: Path) -> dict[str, Any]:
         raise DataError(f"{path} cannot be read: {error}") from None
     version = values.get(FORMAT_KEY) if isinstance(values, dict) else None
     return {**_without_version(values, path), FORMAT_KEY: version}
+
+
+def read_config_json(path: Path) -> dict[str, Any]:
+    """Return the settings in a run's ``config.json`` of any release, in today's format.
+
+    Raises:
+        NewerFormatError: a later release wrote it.
+        DataError: it cannot be read.
+    """
+    saved = read_versioned_json(path)
+    version = saved.pop(FORMAT_KEY)
+    return upgrade_settings(saved, version)
 
 
 def check_json_format(path: Path) -> None:

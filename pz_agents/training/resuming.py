@@ -14,13 +14,12 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents._legacy.stored_runs import guess_origins, upgrade_run
 from pz_agents.algorithms import find_trainer, short_name
-from pz_agents.config import accepted_names, parse_settings
+from pz_agents.config import parse_settings
 from pz_agents.methods import trainer_name
 from pz_agents.models.transport import is_equivalent
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import read_json, read_versioned_json, write_json
+from pz_agents.training._run_files import read_config_json, read_json, write_json
 from pz_agents.training.configure.origins import (
     ABSENT,
     DEFAULT,
@@ -53,11 +52,10 @@ _logger = logging.getLogger(__name__)
 
 
 class StoredRun(NamedTuple):
-    """The settings of a stored run in today's format, and their recorded or guessed origins."""
+    """The settings of a stored run in today's format, and their origins; empty if unknown."""
 
     values: dict[str, Any]
     origins: Origins
-    is_guessed: bool = False
 
 
 class _Change(NamedTuple):
@@ -91,14 +89,14 @@ def read_stored_run(config: Path, run: Path) -> StoredRun:
     Raises:
         DataError: ``config`` cannot be read, or a later release wrote it.
     """
-    values = upgrade_run(find_moved(read_versioned_json(config), run))
+    values = find_moved(read_config_json(config), run)
     above = config.resolve().parents[1:3] if config.parent != run else ()
     home = next((folder.parent for folder in above if folder.name == "checkpoints"), run)
     try:
         stored = read_json(home / ORIGINS)["origins"]
         origins = {tuple(name.split(".")): Origin(*stored[name].split(" ", 1)) for name in stored}
     except (PzError, LookupError, TypeError, AttributeError):  # a run can do without the file
-        return StoredRun(values, guess_origins(values), is_guessed=True)
+        return StoredRun(values, {})
     return StoredRun(values, origins)
 
 
@@ -124,7 +122,7 @@ def read_resumed_values(folder: Path, resume: str) -> dict[str, Any]:
     """Return the settings of the checkpoint to resume, as stored; none without a checkpoint."""
     for saved in checkpoint.candidates(folder, resume):
         with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
-            return dict(read_json(checkpoint.settings_path(saved)))
+            return read_config_json(checkpoint.settings_path(saved))
     return {}
 
 
@@ -141,7 +139,7 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
     Raises:
         ConfigError: a setting that weights depend on has changed; the message names it.
     """
-    _refuse_changes(StoredRun(upgrade_run(saved), {}), settings, folder)
+    _refuse_changes(StoredRun(dict(saved), {}), settings, folder)
 
 
 def find_decay(settings: RunSettings) -> str | None:
@@ -188,8 +186,7 @@ def _keep_values(
     kept = [change for change in changes if not _is_asked_for(change, stored, settings)]
     if not has_checkpoint:
         kept = [change for change in kept if not _was_users(change, stored, settings)]
-    # A free setting that seems to be a preset's may have been the user's, who now leaves it out.
-    if not kept or (stored.is_guessed and all(change.is_free(settings) for change in kept)):
+    if not kept:
         return settings
     values = {change.path: change.old for change in kept}
     if settings.origin_of("preset").kind != "user":
@@ -237,7 +234,8 @@ def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> 
         if not (is_from_preset and change.path[0] in RunSettings.model_fields):
             return True
     if now.kind == "preset" and now.name not in _list_presets(stored.values, stored.origins):
-        return True
+        # Without origins, a preset that the command only implies may have been the run's too.
+        return bool(stored.origins) or now.name in split_names(settings.preset)
     if then.kind == "user":
         return change.path != ("steps",) or change.new > change.old
     if then.name == CPU and settings.origin_of("preset").kind != "user":
@@ -282,8 +280,7 @@ def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list
     if _has_other_trainer(stored, settings):
         old, new = stored.values.get("world_model", "latent"), dict(settings)["world_model"]
         return [_Change(("world_model",), old, new)]
-    known = {*kind.model_fields, *accepted_names(kind.own_algorithm)}
-    values = {name: value for name, value in stored.values.items() if name in known}
+    values = {name: value for name, value in stored.values.items() if name in kind.model_fields}
     then = parse_settings(kind, values | {"preset": "", "algorithm": settings.algorithm}, source)
     changes = compare_values(then.resolved(), settings.resolved())
     return [change for change in changes if change.path[0] not in ("preset", "auto_chosen")]

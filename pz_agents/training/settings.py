@@ -12,13 +12,6 @@ from typing import Annotated, Any, ClassVar, Literal, Self, TypeVar
 
 import pydantic
 
-from pz_agents._legacy.old_configs import IN_EVERY_STORED_RUN
-from pz_agents._legacy.run_settings import (
-    fill_legacy_defaults,
-    merge_schedule_settings,
-    options_for_id,
-    spell_options_as_stored,
-)
 from pz_agents.algorithms import (
     ALGORITHMS,
     Algorithm,
@@ -52,7 +45,7 @@ from pz_agents.training.configure.origins import (
     replace_origins,
     replace_value,
 )
-from pz_agents.training.configure.presets import names_recommended
+from pz_agents.training.configure.presets import IN_EVERY_STORED_RUN, names_recommended
 from pz_agents.training.configure.sources import list_sources
 from pz_agents.training.monitors import MonitorName
 from pz_agents.training.schedules import EarlyStopping
@@ -65,6 +58,9 @@ TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
 
 _WHOLE_VOCABULARY = {"top_p": (1,), "top_k": (0, -1), "min_p": (0,)}
 """Their values that truncate nothing, and are accepted."""
+
+_PLATEAU_STEPS = 20
+_KL_HORIZON = 10_000
 
 
 class RunSettings(Settings):
@@ -590,7 +586,6 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
                     "sampled are too high and every policy ratio is too low by exactly the mass "
                     "that was kept. Remove it; `temperature` is allowed."
                 )
-        values = merge_schedule_settings(values)
         if not values.get("datasets"):
             return values
         if values.get("envs"):
@@ -628,23 +623,15 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
         options = algorithm_options(self).model_dump(mode="json")
         return {**super().resolved(), "options": options}
 
-    def identity(self) -> dict[str, Any]:
-        """Return what weights depend on, in the settings that there were first: ids stay."""
-        target, horizon = self.kl_target or (None, 10_000)
-        values = super().identity() | {"kl_target": target, "kl_horizon": horizon}
-        values["datasets"] = [{"type": None, **source} for source in values["datasets"]]
-        values["plateau_patience"] = 20
-        for name in ("trained_layers", "template", "envs", "agent_kwargs", "trl"):
-            if not values[name]:
-                del values[name]
-        if self.backend == "pz":
-            del values["backend"]
-        if self.agent == "zeroshot":
-            del values["agent"]
-        values["options"] = options_for_id(self.algorithm, values["options"], self.max_turns)
-        if isinstance(self.schedule, int):
-            values |= {"schedule": "plateau", "plateau_patience": self.schedule}
-        return values
+    @pydantic.field_validator("schedule", mode="before")
+    @classmethod
+    def _read_plateau(cls, value: Any) -> Any:
+        return _PLATEAU_STEPS if value == "plateau" else value
+
+    @pydantic.field_validator("kl_target", mode="before")
+    @classmethod
+    def _add_kl_horizon(cls, value: Any) -> Any:
+        return (value, _KL_HORIZON) if isinstance(value, int | float) else value
 
     @pydantic.model_validator(mode="wrap")
     @classmethod
@@ -766,9 +753,8 @@ def algorithm_options(settings: TrainSettings) -> Settings:
 
     algorithm = load_algorithm(settings.algorithm)
     defaults = algorithm.defaults
-    given = spell_options_as_stored(accept_names("options", settings.options))
-    values = {**defaults.model_dump(), **fill_legacy_defaults(settings.algorithm, given)}
-    if settings.kl_reward and "beta" in values and "beta" not in given:
+    values = {**defaults.model_dump(), **settings.options}
+    if settings.kl_reward and "beta" in values and "beta" not in settings.options:
         values["beta"] = 0.0  # the algorithm's own would count the KL twice
     pays_later = settings.reward_function or settings.reward_model or settings.return_to_states
     if "max_rounds" in values and pays_later:

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from pz_agents.migrate import upgrade_updater_state
 from pz_envs.errors import DataError
 
 _IN_MODEL = "in the model's folder"
@@ -44,12 +45,21 @@ def omit_saved(trained: Mapping[str, Any], model: Path) -> dict[str, Any]:
     return kept
 
 
-def restore_saved(state: Mapping[str, Any], model: Path) -> Mapping[str, Any]:
-    """Return an updater's ``state`` with the tensors that ``omit_saved`` left out of `trained`.
+def restore_saved(state: Mapping[str, Any], module: Any, model: Path) -> Mapping[str, Any]:
+    """Return the state of ``module``'s updater with the tensors that ``omit_saved`` left out.
 
     Raises:
-        DataError: the folder ``model`` lacks one of them.
+        DataError: the folder ``model`` lacks one of them, or holds another model.
     """
+    if "trained" not in state:
+        shapes = {name: p.shape for name, p in module.named_parameters() if p.requires_grad}
+        try:
+            return upgrade_updater_state(state, shapes, dict(_read_tensors(model)))
+        except ValueError as error:
+            raise DataError(
+                f"{model} does not fit the model of this run ({error}). Put back the model that "
+                "the run began with, or begin a new run with that folder as `model`"
+            ) from None
     omitted = {name for name, value in state["trained"].items() if isinstance(value, str)}
     found = dict(_read_tensors(model, omitted))
     if missing := omitted - found.keys():
@@ -57,10 +67,12 @@ def restore_saved(state: Mapping[str, Any], model: Path) -> Mapping[str, Any]:
     return {**state, "trained": {**state["trained"], **found}}
 
 
-def _read_tensors(model: Path, names: set[str]) -> Iterator[tuple[str, Any]]:
+def _read_tensors(model: Path, names: set[str] | None = None) -> Iterator[tuple[str, Any]]:
+    """Yield the tensors in a model's folder with their names: all, or those of ``names``."""
     from safetensors import safe_open
 
-    for path in sorted(model.glob("*.safetensors")) if names else ():
+    for path in sorted(model.glob("*.safetensors")):
         with safe_open(path, "pt") as file:
-            for name in sorted(names.intersection(file.keys())):
+            stored = set(file.keys())
+            for name in sorted(stored if names is None else stored & names):
                 yield name, file.get_tensor(name)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from pz_agents.acting.origin import Origin
+from pz_agents.migrate import upgrade_observations
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import read_json, read_tensors
+from pz_agents.training._run_files import read_config_json, read_json, read_tensors
 from pz_agents.worldmodel.replay import Replay, ReplaySettings
 from pz_agents.worldmodel.search_records import SearchRecord
 from pz_agents.worldmodel.texts import Texts
@@ -24,10 +26,29 @@ def load_replay(replay: Replay, folder: Path, renamed: Mapping[str, str] = {}) -
 
     ``renamed`` has today's id of each game by its stored one.
     """
+    state = read_tensors(folder / "replay.pt")
+    if not (folder / "memory.pt").is_file():  # DRRN keeps no origins
+        replay.load_state(state)
+        return None
     saved = read_tensors(folder / "memory.pt")
     origins = [Origin.of(*origin).rename(renamed) for origin in saved["margins"]]
-    replay.load_state(read_tensors(folder / "replay.pt"), origins)
+    if not all(origin.observations for origin in origins):
+        origins = list(_add_observations(origins, state, folder))
+    replay.load_state(state, origins)
     return saved.get("waiting")
+
+
+def _add_observations(
+    origins: Sequence[Origin], state: Mapping[str, Any], folder: Path
+) -> Iterator[Origin]:
+    """Yield the origins of a replay's ``state``, each with its episode's observations."""
+    strings = read_json(folder / "run.json")["texts"]
+    has_instruction = read_config_json(folder / "policy/config.json").get("read_instruction")
+    episodes = state["observations"].split((state["steps"] + 1).tolist())
+    for origin, texts in zip(origins, episodes, strict=True):
+        states = [strings[text] for text in texts[:-1].tolist()]
+        observations = upgrade_observations(states, origin.instruction if has_instruction else None)
+        yield replace(origin, observations=origin.observations or observations)
 
 
 def _read_planner_episodes(folder: Path) -> Iterator[dict[str, Any]]:
@@ -54,8 +75,8 @@ def read_episodes(run: Path) -> Iterator[dict[str, Any]]:
         episodes = _read_latent_episodes(newest)
     else:
         raise ConfigError(
-            f"{run} has no checkpoint of the planner, unizero, priorzero or priorzero-ppo. Name "
-            "the folder that such a run was given as --out"
+            f"{run} has no checkpoint of the planner, unizero, priorzero, priorzero-ppo or drrn. "
+            "Name the folder that such a run was given as --out"
         )
     if first := next(episodes, None):
         yield first
@@ -73,9 +94,10 @@ def _read_latent_episodes(folder: Path) -> Iterator[dict[str, Any]]:
     replay = Replay(Texts(1), ReplaySettings())
     load_replay(replay, folder)
     for segment in replay.segments:
+        origin = segment.origin
+        game = {"env": origin.played_as or origin.env, "seed": origin.env_seed} if origin else {}
         yield {
-            "env": segment.origin.played_as or segment.origin.env,
-            "seed": segment.origin.env_seed,
+            **game,
             "states": [strings[state] for state in segment.observations],
             "actions": [strings[action] for action in segment.actions],
             "rewards": segment.rewards,

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, ClassVar, Literal, Self
+from typing import ClassVar, Literal, Self
 
 import pydantic
 
-from pz_agents._legacy.run_settings import (
-    LOSS_SETTINGS,
-    flatten_loss_section,
-)
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.warm_start.settings import OptionalWarmStart
 from pz_agents.search.mcts import PriorSettings, SearchSettings
@@ -28,7 +23,7 @@ from pz_agents.worldmodel.replay import ReplaySettings
 from pz_envs.errors import ConfigError
 
 _TERMS = ("absorbing", "imagined_weight", "policy_over")
-"""Settings of `learner` that add a term to UniZero's loss. Cell ids have them only where set."""
+"""Settings of `learner` that add a term to UniZero's loss."""
 
 
 class LatentSettings(PlaySettings):
@@ -261,20 +256,7 @@ class LatentSettings(PlaySettings):
         """All games, each once."""
         return tuple(dict.fromkeys((self.env, *self.envs)))
 
-    def identity(self) -> dict[str, Any]:
-        """Return the settings that weights depend on, in the sections that cell ids have."""
-        values = super().identity()
-        learner = values["learner"]
-        for name in set(_TERMS).difference(self._terms_in_use()):
-            del learner[name]
-        learner["loss"] = {name: learner.pop(name) for name in LOSS_SETTINGS}
-        return values
-
     def _terms_in_use(self) -> list[str]:
         """Return those of the loss's optional terms that are on."""
         fields = LearnerSettings.model_fields
         return [name for name in _TERMS if getattr(self.learner, name) != fields[name].default]
-
-    @classmethod
-    def _read_given(cls, values: Mapping[str, Any]) -> dict[str, Any]:
-        return flatten_loss_section(super()._read_given(values))

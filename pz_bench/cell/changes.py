@@ -17,7 +17,6 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from pz_agents._legacy.failures import warned_of_temperature, was_taken_for_context
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.errors import ModelError
@@ -235,7 +234,12 @@ def _hides_refusals(cell: _Stored) -> bool:
 def _hides_temperature(cell: _Stored) -> bool:
     """Return whether a refusal or an option of an API model may have replaced the temperature."""
     options = (cell.spec.model or "").partition("?")[2]
-    return "temperature" in options or warned_of_temperature(cell.warnings)
+    return "temperature" in options or any(": `temperature` is " in text for text in cell.warnings)
+
+
+def _was_taken_for_context(episode: Any) -> bool:
+    """Return whether a stored episode's passing failure made its model lower the context."""
+    return episode.failure == "no_reply" and str(episode.error).startswith("TooLongError")
 
 
 def _reads_rooms(cell: _Stored) -> bool:
@@ -487,7 +491,7 @@ CHANGES = (
            and not any(episode.score for episode in cell.episodes)),
     Change("passing-failure", "0.7.0", MARK,
            "a server's transient error shortened the prompts of later episodes",
-           stored=lambda cell: any(map(was_taken_for_context, cell.episodes))),
+           stored=lambda cell: any(map(_was_taken_for_context, cell.episodes))),
     Change("commentary", "0.7.0", MARK, "a response's commentary was joined to its answer",
            stored=lambda cell: "api=responses" in (cell.spec.model or "")
            and any(episode.invalid for episode in cell.episodes)),

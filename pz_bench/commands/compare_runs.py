@@ -55,7 +55,8 @@ class Run(NamedTuple):
 
     def origin_of(self, path: SettingPath) -> Origin | None:
         """Return what has decided a setting; None in a run that has not recorded it."""
-        return None if self.stored.is_guessed else find_origin(self.stored.origins, path) or DEFAULT
+        origins = self.stored.origins
+        return (find_origin(origins, path) or DEFAULT) if origins else None
 
     def describe(self) -> str:
         """Return the run's folder, its method and environment, and how far it is."""
@@ -236,7 +237,7 @@ def _headline(verdict: Comparison) -> str:
 def _list_notes(compared: ComparedRuns) -> Iterator[str]:
     """Yield what could not be compared, and what limits the rest."""
     runs, names = compared.runs, [item.name for item in compared.settings]
-    if old := [side for side, run in runs.items() if run.stored.is_guessed]:
+    if old := [side for side, run in runs.items() if not run.stored.origins]:
         yield f"{' and '.join(old)}: the settings have no origins. Runs record them since 0.7.0."
     if _list_differing(compared, _TASKS):
         yield "The runs were trained on different tasks, so their curves are not comparable."

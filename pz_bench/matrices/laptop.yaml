@@ -107,8 +107,10 @@ adjust:
   - {algorithm: gigpo, env: pz/TextWorldCoin-v0, train: {steps: 26, learning_rate: 6.0e-5}}
   - {algorithm: gigpo, train: {options: {revisit_penalty: 0.5, scale: none}}}
   # Imitation teaches commands and no reports, so the expert says where to retry.
-  # `defaults: legacy` are R3L's values in release 0.1.0, so its stored cells compare.
-  - {algorithm: r3l, train: {options: {reflector: expert, defaults: legacy}}}
+  - algorithm: r3l
+    train:
+      options: {reflector: expert, guidance: system, outcome: report, meta_weight: 0.1,
+                reflection_temperature: 0.7}
   - algorithm: r3l
     env: pz/ALFWorld-v0
     train: {steps: 24, groups_per_step: 5, group_size: 4, learning_rate: 6.0e-5}

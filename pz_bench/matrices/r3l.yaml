@@ -67,8 +67,11 @@ adjust:
     train: {steps: 10, groups_per_step: 6, group_size: 6, learning_rate: 5.0e-5, schedule: linear,
             warmup_updates: 2, max_new_tokens: 16, max_tokens_per_microbatch: 2048}
   # These write no readable report: the expert says where to retry, which the metrics tell apart.
-  # `defaults: legacy` are the values that the published table was measured with.
-  - {model: tiny, algorithm: r3l, train: &advised {options: {reflector: expert, defaults: legacy}}}
+  - model: tiny
+    algorithm: r3l
+    train: &advised
+      options: {reflector: expert, guidance: system, outcome: report, meta_weight: 0.1,
+                reflection_temperature: 0.7}
   - {model: smollm2, algorithm: r3l, train: *advised}
   # These reply with bare commands.
   - &bare {model: smollm2, env_kwargs: {reply_format: auto}, train: {template: brief, eval_episodes: 0}}

@@ -6,7 +6,6 @@ import itertools
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from pz_agents._legacy.failures import warned_of_no_call
 from pz_agents.sdk._external import PROGRAM
 from pz_bench.cell import canonical
 from pz_bench.cell.changes import Effect, list_changes
@@ -85,7 +84,8 @@ def never_asks_model(cell: CellResult) -> bool:
     if (cell.spec.model or "tiny").partition(":")[0] in ("tiny", "scripted"):
         return False
     played = [episode for episode in cell.episodes if episode.status == "ok"]
-    is_program = cell.spec.algorithm.startswith(PROGRAM) or warned_of_no_call(cell.warnings)
+    has_warned = any("made no call to the model" in text for text in cell.warnings)
+    is_program = cell.spec.algorithm.startswith(PROGRAM) or has_warned
     is_program = is_program or any("no_call" in episode.flaws for episode in played)
     return bool(is_program and played) and not any(episode.replies for episode in played)
 

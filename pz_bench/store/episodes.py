@@ -12,8 +12,8 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents._legacy.failures import add_failure
 from pz_agents.errors import Failure
+from pz_agents.migrate import upgrade_episode
 from pz_agents.rollout.doubts import count_flaws
 from pz_agents.rollout.failures import is_scored
 from pz_agents.training.verdict.measures import is_clipped
@@ -259,7 +259,7 @@ def from_line(line: str | bytes) -> EpisodeRecord:
 
 def _parse_line(line: str | bytes, *, scores_only: bool) -> EpisodeRecord:
     try:
-        stored = add_failure(parse_versioned(line, "the episode"))
+        stored = upgrade_episode(parse_versioned(line, "the episode"))
         values = {**_DEFAULTS, "flaws": {}, **stored, "steps": tuple(stored["steps"])}
         if scores_only:
             values.update(_NO_TEXTS, steps=_keep_scores(stored["steps"]))

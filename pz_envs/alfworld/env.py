@@ -15,7 +15,6 @@ from typing import Any, ClassVar, Literal, get_args
 
 import numpy as np
 
-from pz_envs._legacy.snapshots import upgrade_household
 from pz_envs.alfworld.games import GENERATED, Game, Opened, Split, choose, load_games, open_game
 from pz_envs.alfworld.goals import Goals, check_not_generated, load_goals
 from pz_envs.alfworld.household import with_original_texts
@@ -23,6 +22,7 @@ from pz_envs.alfworld.native import NOTHING, Household, Record
 from pz_envs.alfworld.reference import ReferenceHousehold
 from pz_envs.alfworld.search import search
 from pz_envs.errors import ConfigError, EnvError
+from pz_envs.migrate import upgrade_household
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 
 EngineName = Literal["native", "reference"]
@@ -198,7 +198,7 @@ class ALFWorldEnv(TextEnv):
                 f"this snapshot is of engine={saved_by!r}, the environment plays the game on "
                 f"{self._extra['engine']!r}; restore it in an environment with the same engine"
             )
-        if isinstance(household, Household) and "searched" not in state:
+        if isinstance(household, Household):
             state = upgrade_household(state, household.world.spots)
         household.set_state(state)
         self._extra["help"] = header["outcome"]["extra"]["help"]

@@ -63,7 +63,7 @@ def _missing(row: EnvRow) -> str | None:
         return None
     chosen = SETS[row.kwargs["dataset"]]
     for names in chosen.files.values():
-        if not any(find_file("math", name) for name in names):
+        if not find_file("math", *names):
             return advice(names)
     return None
 

@@ -120,8 +120,7 @@ def load_set(name: str, split: str | None) -> tuple[Problem, ...]:
         raise ConfigError(
             f"{chosen.title} has no split {split!r}. Allowed: {', '.join(chosen.files)}"
         )
-    paths = (find_file("math", file) for file in chosen.files[split])
-    path = next((path for path in paths if path is not None), None)
+    path = find_file("math", *chosen.files[split])
     if path is None:
         raise DataError(advice(chosen.files[split]))
     prefix = f"math/{name}" + (

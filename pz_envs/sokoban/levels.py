@@ -119,7 +119,7 @@ def published_files(folder: str) -> dict[str, Path]:
     for number in itertools.count():
         name = f"{folder}/{number:03}"
         flat = f"{name.replace('/', '_')}.txt.gz"
-        path = find_file("boxoban", f"{name}.txt") or find_file("boxoban", flat)
+        path = find_file("boxoban", f"{name}.txt", flat)
         if path is None:
             break
         files[name] = path

@@ -16,9 +16,9 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 
 from pz_envs._editions import warn_once
-from pz_envs._legacy.snapshots import is_same_shop_task
 from pz_envs._records.splits import warn_once as warn_text_once
 from pz_envs.errors import ConfigError, EnvError
+from pz_envs.migrate import is_same_shop_task
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 from pz_envs.webshop import _describe_built_in_shop
 from pz_envs.webshop.expert import oracle_action, reader_action, without_price

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 import torch
 
-from pz_agents._legacy.checkpoints import upgrade_priorzero_ppo_state
 from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.cluster.pooled_model import PooledModel
@@ -26,6 +25,7 @@ from pz_agents.learner.command_imitation import ImitatingUpdater, Imitation
 from pz_agents.learner.critic import Critic, policy_and_critic
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.rewards import Rewards
+from pz_agents.migrate import upgrade_ppo_state
 from pz_agents.priorzero.language import BETAS
 from pz_agents.priorzero.model_files import FOLDER
 from pz_agents.priorzero.ppo.settings import PpoSettings
@@ -165,10 +165,11 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
     def load(self, folder: Path) -> None:
         """Go on from ``save``, bit for bit."""
         source = folder / FOLDER
-        state = upgrade_priorzero_ppo_state(
-            read_tensors(source / _STATE), self._learner.module, source
-        )
-        self._learner.resume(restore_saved(state["policy"], source / "model"), source)
+        state = read_tensors(source / _STATE)
+        if "policy" not in state:
+            state = upgrade_ppo_state(state, read_tensors(source / "optimizer" / "policy.pt"))
+        saved = restore_saved(state["policy"], self._learner.module, source / "model")
+        self._learner.resume(saved, source)
         if self._critic:
             self._critic.load(source, state["critic"])
         self.rollouts, self._unfit = state["rollouts"], state["unfit"]

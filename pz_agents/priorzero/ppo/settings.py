@@ -7,10 +7,9 @@ from typing import Any, ClassVar, Self
 
 import pydantic
 
-from pz_agents._legacy.run_settings import spell_ppo_as_stored
 from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.ppo import CriticSettings
-from pz_agents.config import Settings, accepted_names
+from pz_agents.config import Settings
 from pz_agents.learner.workload import Workload
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.ppo.prompts import make_answer_prior
@@ -107,12 +106,6 @@ class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
             "env_reward": 1.0,
             "options": options,
         }
-
-    def identity(self) -> dict[str, Any]:
-        """Return what weights depend on; ids are older than some names, and keep the first ones."""
-        names = accepted_names(self.own_algorithm).items()
-        renamed = {old: new for old, new in names if new in PolicySettings.model_fields}
-        return spell_ppo_as_stored(super().identity(), renamed, self)
 
     @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:

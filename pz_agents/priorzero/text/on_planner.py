@@ -122,18 +122,6 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         """Whether the language model learns at all."""
         return self.language_learner is not None
 
-    def identity(self) -> dict[str, Any]:
-        """Return what weights depend on; later settings only if they are set, so that ids stay."""
-        values = super().identity()
-        del values["world_model"]
-        if self.warm_start is None:
-            del values["warm_start"]
-        if not self.max_env_steps:
-            del values["max_env_steps"]
-        if not self.has_both_priors:
-            del values["teaching"]
-        return values
-
     @property
     def has_both_priors(self) -> bool:
         """Whether a language model follows a warm start; see ``phases.py``."""

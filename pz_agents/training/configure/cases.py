@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents._legacy.old_configs import IN_EVERY_STORED_RUN
 from pz_agents.config import merge_settings
 from pz_agents.methods import METHODS
 from pz_agents.models._specs import SPECIALISTS
@@ -19,6 +18,7 @@ from pz_agents.training.configure.auto import (
 from pz_agents.training.configure.default_rate import count_parameters
 from pz_agents.training.configure.origins import Origin, Source
 from pz_agents.training.configure.presets import (
+    IN_EVERY_STORED_RUN,
     RECOMMENDED,
     layers,
     list_preset_sources,

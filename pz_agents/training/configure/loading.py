@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents._legacy.old_configs import WITHOUT_RECIPE, complete_old_config
 from pz_agents.algorithms import TRAINERS, Algorithm, find_trainer, load_algorithm, name_algorithm
 from pz_agents.config import has_place, merge_settings, nest_model, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer, trainer_name
@@ -114,8 +113,6 @@ def build_settings(
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
     own = name_objects(given)
-    if names_recommended(own.get("preset")):
-        own = complete_old_config(own)
     given = choose_algorithm(own, from_run)
     kind: type[RunSettings] = find_trainer(given).Settings
     method = Origin("method", str(own.get("algorithm", AUTO)))
@@ -168,8 +165,6 @@ def build_settings(
     if names_recommended(given.get("preset")):
         known = merge_sources([*named, *implied, Source(USER, given), *start]).values
         _check_tasks(known)
-        if resumed and not resumed.get("preset_gpus"):
-            known = WITHOUT_RECIPE | known
         try:
             _check_model(known, own, kind.own_algorithm)
             choices, has_rules, has_recipe = recommend(
@@ -373,7 +368,7 @@ def read_settings(folder: Path) -> Any:
     path = folder / "config.json"
     if not path.is_file():
         return None
-    values, origins, _ = read_stored_run(path, folder)
+    values, origins = read_stored_run(path, folder)
     stored = {key: origin._replace(is_stored=True) for key, origin in origins.items()}
     settings = parse_run_settings({**values, "preset": ""}, str(path))
     return settings._with_origins({(): DEFAULT._replace(is_stored=True), **stored})

@@ -15,11 +15,11 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents._legacy.old_configs import complete_old_config
 from pz_agents.algorithms import Algorithm, base_name, name_algorithm
 from pz_agents.config import merge_settings as merge_settings
 from pz_agents.config.files import read_settings_file
 from pz_agents.methods import METHODS, trainer_name
+from pz_agents.migrate import upgrade_settings
 from pz_agents.training.configure._trinity import explain_trinity_file
 from pz_agents.training.configure.default_rate import imitation_rate
 from pz_agents.training.configure.origins import USER, Origin, Source, merge_sources
@@ -28,6 +28,11 @@ from pz_envs.errors import ConfigError, did_you_mean
 
 NONE = "none"
 """Among the preset names: take only the named presets, and none that matches."""
+
+IN_EVERY_STORED_RUN = frozenset(
+    ("seed", "steps", "max_turns", "save_every", "keep_checkpoints", "eval_metrics", "monitor")
+)
+"""Values with all of these were written out by a run, so `recommended` adds nothing to them."""
 
 AUTO = "auto"
 """The preset that is computed; see ``auto.py``. It has no table, and goes with any other."""
@@ -250,9 +255,10 @@ def read_config(path: Path) -> dict[str, Any]:
             the message has the nearest command, and what that leaves out.
     """
     values = read_settings_file(path)
-    if names_recommended(values.get("preset")):
-        values = complete_old_config(values)
-    check_format(values.pop(FORMAT_KEY, None), path)
+    version = values.pop(FORMAT_KEY, None)
+    check_format(version, path)
+    if values.keys() >= IN_EVERY_STORED_RUN and path.suffix == ".json":
+        return upgrade_settings(values, version)
     if isinstance(values.get("buffer"), dict):
         raise ConfigError(f"{path} is a file of Trinity's. {explain_trinity_file(values)}")
     return values

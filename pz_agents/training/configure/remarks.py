@@ -44,7 +44,7 @@ def explain_settings(settings: RunSettings, folder: Path) -> Iterator[str]:
     A value that the run in ``folder`` has stored also says how that run got it, if it has a record.
     """
     stored = _read_run(folder)
-    has_record = stored is not None and not stored.is_guessed
+    has_record = stored is not None and bool(stored.origins)
     values = settings.resolved() | {"preset": name_presets(settings, folder)}
     for path, value in flatten_settings(values, in_lists=True):
         is_word = isinstance(value, str) and value and value.isprintable()

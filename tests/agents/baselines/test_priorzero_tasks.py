@@ -110,7 +110,7 @@ def test_a_turn_from_the_replay_has_the_prompt_that_it_was_played_with(tmp_path)
     trainer.collect(1)
     trainer.learn(1)
     trainer.close()
-    view = ReplayView(trainer.latent.replay, trainer.latent.texts, read_instruction=False)
+    view = ReplayView(trainer.latent.replay, trainer.latent.texts)
     turns = [(s, turn) for s in trainer.latent.replay.segments for turn in range(len(s.actions))]
     for moment, turn, decision in zip(
         asked, turns, make_decisions(view, turns, prior, None), strict=True
@@ -200,7 +200,7 @@ def test_ppo_pays_a_reply_by_the_search_and_reads_it_in_the_models_template(tmp_
     trainer = load_trainer("priorzero-ppo")(given, tmp_path, None)
     trainer.collect(1)
     trainer.learn(1)
-    view = ReplayView(trainer.latent.replay, trainer.latent.texts, read_instruction=False)
+    view = ReplayView(trainer.latent.replay, trainer.latent.texts)
     learner = trainer.prior_trainer
     state = learner._draw_rollout(view, np.random.default_rng(0), 1).states[0]
     steps = [episode.steps[0] for episode in learner._trials.play([state])]
@@ -240,7 +240,7 @@ def test_turns_of_an_episode_share_a_row_and_give_the_gradient_of_separate_rows(
     trainer.collect(1)
     trainer.learn(1)
     trainer.close()
-    view = ReplayView(trainer.latent.replay, trainer.latent.texts, read_instruction=False, newest=6)
+    view = ReplayView(trainer.latent.replay, trainer.latent.texts, newest=6)
     drawn = view.draw_episodes(5, np.random.default_rng(0))
     assert [turn for _, turn in drawn] == [0, 1, 2, 0, 1]
     assert {segment for segment, _ in drawn} == set(list(trainer.latent.replay.segments)[1:])

@@ -168,9 +168,7 @@ def test_samples_keep_their_thoughts_and_the_greedy_reply(tmp_path):
     with start(recommended(env=COUNTDOWN, steps=1, wm_llm_ratio=1), tmp_path) as trainer:
         take_steps(trainer)
     segment, prior = trainer.latent.replay.segments[0], trainer.prior
-    moment = ReplayView(trainer.latent.replay, trainer.latent.texts, read_instruction=True).moment(
-        segment, 0, 0
-    )
+    moment = ReplayView(trainer.latent.replay, trainer.latent.texts).moment(segment, 0, 0)
     [greedy] = prior.model.generate([replace(prior._request_proposal(moment), temperature=0)])
     record = segment.searches[0]
     assert record.reply_ids[: record.reply_lengths[0]].tolist() == greedy.token_ids.tolist()
@@ -270,7 +268,7 @@ def test_cut_samples_are_named_and_make_no_list(tmp_path, caplog):
     ) as trainer:
         take_steps(trainer)
     assert "100% of all were cut. Raise language.max_new_tokens" in caplog.text
-    view = ReplayView(trainer.latent.replay, trainer.latent.texts, read_instruction=True)
+    view = ReplayView(trainer.latent.replay, trainer.latent.texts)
     assert view.moment(trainer.latent.replay.segments[0], 0, 0).commands == ()
 
 

@@ -27,5 +27,5 @@ def test_weights_that_the_model_holds_rounded_stay_in_the_state(tmp_path):
     save_file(saved, tmp_path / "model.safetensors")
     kept = weights_once.omit_saved(trained, tmp_path)
     assert [name for name in kept if torch.is_tensor(kept[name])] == ["rounded", "absent"]
-    restored = weights_once.restore_saved({"trained": kept}, tmp_path)["trained"]
+    restored = weights_once.restore_saved({"trained": kept}, None, tmp_path)["trained"]
     torch.testing.assert_close(restored, trained, rtol=0, atol=0)

@@ -1,4 +1,7 @@
-"""Reads the engine's part of snapshots that release 85e0d64 took."""
+"""Converts the snapshots of earlier releases to today's format.
+
+Every function is pure, and only the method that restores that family's snapshots calls it.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,15 @@ from pz_envs._formats import FORMAT_KEY
 def upgrade_household(state: Mapping[str, Any], spots: Mapping[str, str]) -> Mapping[str, Any]:
     """Return the state of ALFWorld's native engine with the facts ``visited`` and ``searched``.
 
-    They were not stored, and only the teacher reads them. It is taken to have seen the receptacles
-    that are open, were examined, or are where the player stands.
+    Format 0 did not store them, and only the teacher reads them. It is taken to have seen the
+    receptacles that are open, were examined, or are where the player stands.
 
     Args:
         state: the saved facts by predicate.
         spots: the place of each receptacle.
     """
+    if "searched" in state:
+        return state
     ((_, here),) = state["atlocation"]
     visited = [[name] for name, spot in spots.items() if spot == here or [name] in state["checked"]]
     return {"visited": visited, "searched": state["opened"], **state}
@@ -28,7 +33,7 @@ def is_same_shop_task(
 ) -> bool:
     """Return whether a WebShop snapshot is of the same task although its shop's hash differs.
 
-    The hash covers the nouns of titles, which were corrected after that release.
+    The hash covers the nouns of titles, which were corrected after format 1.
 
     Args:
         header: the snapshot's header.

@@ -1,0 +1,294 @@
+"""Converts what earlier releases stored of runs and episodes to today's format.
+
+Every function is pure: it takes the plain values of a file, and returns new ones. Only the function
+that opens that kind of file calls it, so the rest of pz knows today's format alone. Nothing on disk
+changes. A setting that a stored run lacks has its default, unless a function here fills it in.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from pz_agents.errors import Failure
+
+_DELETED_SETTINGS: Mapping[str, tuple[str, ...]] = {
+    "": ("replay_keeps_group_size", "inherit_heads", "drop_needless_penalty"),
+    "warm_start": ("clear_lead", "adaptive_stop", "random_play"),
+    "tuning": ("seek_wins", "imitate_above_mean"),
+    "exploring": ("prior_first",),
+    "frontier": ("prior_first",),
+    "teaching": ("fair_trial",),
+}
+"""By section, the switches that went with format 13. A stored run goes on as if each were on."""
+
+_RENAMED_IN_PPO = {
+    "rollout_batch_size": "groups_per_step",
+    "n_samples_per_prompt": "group_size",
+    "actor_learning_rate": "learning_rate",
+    "num_warmup_steps": "warmup_updates",
+    "generate_max_len": "max_new_tokens",
+    "custom_reward_fn": "reward_function",
+    "vllm_num_engines": "engines",
+    "engine_seconds": "worker_seconds",
+    "wm_training_mode": "phase",
+}
+"""The settings of `priorzero-ppo` in format 0, and their names today."""
+
+_R3L_OF_FORMAT_1: Mapping[str, Mapping[str, Any]] = {
+    "r3l": {"guidance": "system", "meta_weight": 0.1, "reflection_temperature": 0.7},
+    "r3l-trinity-fork": {"guidance": "system"},
+    "r3l-trinity-release": {"guidance": "system"},
+}
+"""By algorithm, the defaults of formats 0 and 1 that are others today."""
+
+_NO_OVERLONG_LIMIT = 1_000_000_000
+"""Up to format 12, DAPO stored `overlong_factor=0` as this limit."""
+
+_MOVED_MODULES = {
+    "latent.agent": "unizero.trained_agent",
+    "latent.delay": "unizero.delay",
+    "latent.memory": "unizero.memory",
+    "latent.method": "unizero.base_method",
+    "latent.overlap": "unizero.overlap",
+    "latent.policy_files": "unizero.policy_files",
+    "latent.replay_files": "unizero.replay_files",
+    "latent.root": "unizero.root",
+    "latent.schedule": "unizero.schedule",
+    "latent.sections": "unizero.sections",
+    "latent.segments": "unizero.segments",
+    "latent.settings": "unizero.settings",
+    "latent.trainer": "unizero.trainer",
+    "unizero.features": "unizero.improve.features",
+    "unizero.heads": "unizero.improve.heads",
+    "unizero.regression": "unizero.improve.regression",
+    "reader": "planner.reader",
+    "reader.board": "planner.reader.board",
+    "reader.display": "planner.reader.display",
+    "reader.encoding": "planner.reader.encoding",
+    "reader.kernels": "planner.reader.kernels",
+    "reader.layout": "planner.reader.layout",
+    "reader.memory": "planner.reader.memory",
+    "reader.network": "planner.reader.network",
+    "reader.numbers": "planner.reader.numbers",
+    "reader.row_kernels": "planner.reader.row_kernels",
+    "reader.sparse": "planner.reader.sparse",
+    "reader.tokens": "planner.reader.tokens",
+    "reader.vocabulary": "planner.reader.vocabulary",
+    "lookahead": "baselines.lookahead",
+    "lookahead.actor": "baselines.lookahead.actor",
+    "lookahead.lookahead": "baselines.lookahead.lookahead",
+    "lookahead.method": "baselines.lookahead.method",
+    "lookahead.model": "baselines.lookahead.model",
+    "lookahead.relations": "baselines.lookahead.relations",
+    "lookahead.trust": "baselines.lookahead.trust",
+    "explore": "baselines.explore",
+    "explore._offers": "baselines.explore._offers",
+    "explore._position": "baselines.explore._position",
+    "explore.agent": "baselines.explore.agent",
+    "explore.archive": "baselines.explore.archive",
+    "explore.explorer": "baselines.explore.explorer",
+    "explore.knowledge": "baselines.explore.knowledge",
+    "explore.line": "baselines.explore.line",
+    "explore.prior": "baselines.explore.prior",
+    "worldmodel.latent_reader": "planner.reader.latent_reader",
+    "go_explore.frontier": "baselines.frontier",
+    "priorzero.encoder": "priorzero.text.encoder",
+    "priorzero.learned_prior": "priorzero.text.learned_prior",
+    "priorzero.on_planner": "priorzero.text.on_planner",
+    "priorzero.prior_weights": "priorzero.text.prior_weights",
+    "priorzero.short_look": "priorzero.text.short_look",
+    "priorzero.teaching": "priorzero.text.teaching",
+    "priorzero.ppo_learner": "priorzero.ppo.learner",
+    "priorzero.ppo_prompts": "priorzero.ppo.prompts",
+    "priorzero.ppo_settings": "priorzero.ppo.settings",
+    "priorzero.ppo_trainer": "priorzero.ppo.trainer",
+    "priorzero.trials": "priorzero.ppo.trials",
+}
+"""Up to format 12, settings named these modules of ``pz_agents`` as 0.8.0 had them."""
+
+_OF_REQUESTS = ("RequestFailedError", "ModelError", "RefusedError", "TooLongError")
+_REFUSED = re.compile(r"refused a request for `.*?` with status (\d{3}): (.*)", re.DOTALL)
+_HINT = re.compile(r"\. See what it serves: .*", re.DOTALL)
+_SILENCE = re.compile(r"No connection to \S+, tried|\S+ did not answer within")
+
+
+def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str, Any]:
+    """Return the values of a run's ``config.json``; ``version`` is None in formats 0 and 1."""
+    version = version or 0
+    if version not in range(13):
+        return dict(saved)
+    values: dict[str, Any] = _upgrade_object_names(saved)
+    algorithm = values.get("algorithm")
+    _merge_schedule(values)
+    _merge_sections(values)
+    if algorithm == "priorzero-ppo":
+        _rename_ppo_settings(values)
+    if isinstance(values.get("options"), dict):
+        values["options"] = _upgrade_options(str(algorithm), values["options"], version)
+    if version <= 2 and isinstance(values.get("datasets"), list):
+        # A question was shown without its row's passage and options. A row's split follows from
+        # its prompt, so with them most held-out rows would be rows that were trained on.
+        values["datasets"] = [{"join_columns": False, **entry} for entry in values["datasets"]]
+    if version <= 6 and any(map(values.get, ("read_room", "frontier", "exploring"))):
+        values["old_rooms"] = True
+    if algorithm in ("planner", "priorzero-planner"):
+        values["tuning"] = {"drop_partial_credit": False, **values.get("tuning", {})}
+    for name, switches in _DELETED_SETTINGS.items():
+        section = values.get(name) if name else values
+        if isinstance(section, dict):
+            for switch in switches:
+                section.pop(switch, None)
+    return values
+
+
+def upgrade_module_name(module: str) -> str:
+    """Return today's name of a module that a stored file names."""
+    package, _, inner = module.partition(".")
+    is_moved = package == "pz_agents" and inner in _MOVED_MODULES
+    return f"pz_agents.{_MOVED_MODULES[inner]}" if is_moved else module
+
+
+def upgrade_updater_state(
+    saved: Mapping[str, Any], shapes: Mapping[str, Sequence[int]], weights: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return an updater's state of format 0 with the trained weights, which only its model had.
+
+    Args:
+        saved: the state, with its optimizer's.
+        shapes: of the trained parameters by their names, in the optimizer's order.
+        weights: the tensors in the model's folder.
+
+    Raises:
+        ValueError: the weights or the optimizer's state have other shapes.
+    """
+    # peft's file has a prefix, and leaves out the adapter's name.
+    weights = {
+        re.sub(r"(\.lora_[AB])\.", r"\1.default.", name.removeprefix("base_model.model.")): tensor
+        for name, tensor in weights.items()
+    }
+    moments = saved["optimizer"]["state"]
+    for index, (name, shape) in enumerate(shapes.items()):
+        fits_weights = name in weights and weights[name].shape == shape
+        if not fits_weights or (index in moments and moments[index]["exp_avg"].shape != shape):
+            raise ValueError(f"`{name}` differs")
+    count = sum(len(group["params"]) for group in saved["optimizer"]["param_groups"])
+    if count != len(shapes):
+        raise ValueError(f"{count} tensors, not {len(shapes)}")
+    return {**saved, "trained": {name: weights[name] for name in shapes}}
+
+
+def upgrade_language_state(saved: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the state of PriorZero's language learner; format 0 had the counters at the top."""
+    return {"state": dict(saved), **saved}
+
+
+def upgrade_ppo_state(saved: Mapping[str, Any], optimizer: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a state of `priorzero-ppo` in format 0, whose ``optimizer`` had its own file."""
+    return {**saved, "policy": {**saved, "optimizer": optimizer, "state": saved["learner"]}}
+
+
+def upgrade_observations(states: Sequence[str], instruction: str | None) -> tuple[str, ...]:
+    """Return the observations of a replay's episode; formats 0 and 1 stored only its ``states``.
+
+    ``instruction`` is what each state's text begins with; None if the run did not add one.
+    """
+    prefix = "" if instruction is None else f"{instruction}\n"
+    return tuple(state.rpartition("\nCommands: ")[0].removeprefix(prefix) for state in states)
+
+
+def upgrade_episode(saved: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of a stored episode with its ``failure``, which formats 0 to 6 lack.
+
+    These left the errors of requests out of a score unless they had the word "context". That
+    stands, unless the word came from a passing failure, or the context was a second model's.
+    """
+    if saved.get("status") != "failed" or saved.get("failure"):
+        return saved
+    failure = _read_failure(str(saved.get("error")))
+    requests = (saved.get("error_notes") or {}).get("request_log", {}).get("requests", ())
+    refused = [request for request in requests if "error" in request]
+    if failure == "context" and refused and all("other_model" in item for item in refused):
+        failure = "second_model"
+    return {**saved, "failure": failure}
+
+
+def _upgrade_object_names(value: Any) -> Any:
+    """Return a deep copy in which each ``module:Name`` has today's module."""
+    if isinstance(value, Mapping):
+        return {key: _upgrade_object_names(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_upgrade_object_names, value))
+    if isinstance(value, str):
+        module, colon, name = value.partition(":")
+        return upgrade_module_name(module) + colon + name
+    return value
+
+
+def _merge_schedule(values: dict[str, Any]) -> None:
+    """Move format 0's `plateau_patience` into `schedule`, and `kl_horizon` into `kl_target`."""
+    patience, horizon = values.pop("plateau_patience", None), values.pop("kl_horizon", None)
+    if patience and values.get("schedule") == "plateau":
+        values["schedule"] = patience
+    if horizon and isinstance(values.get("kl_target"), int | float):
+        values["kl_target"] = [values["kl_target"], horizon]
+
+
+def _merge_sections(values: dict[str, Any]) -> None:
+    """Move format 0's `learner.loss` into `learner`, and `language.reasoning` into its `kind`."""
+    learner, language = values.get("learner"), values.get("language")
+    if isinstance(learner, dict):
+        learner |= learner.pop("loss", {})
+    is_reasoning = isinstance(language, dict) and language.pop("reasoning", False)
+    if is_reasoning and values["language"].get("kind", "score") == "score":
+        values["language"]["kind"] = "reason"
+
+
+def _rename_ppo_settings(values: dict[str, Any]) -> None:
+    for old, new in _RENAMED_IN_PPO.items():
+        if old in values:
+            values[new] = values.pop(old)
+    if "llm_prior_weight" in values:
+        values.setdefault("root", {})["llm_prior_weight"] = values.pop("llm_prior_weight")
+    if values.pop("use_llm_prior_in_mcts", True) is False:
+        values.setdefault("root", {})["mode"] = "off"
+
+
+def _upgrade_options(algorithm: str, saved: Mapping[str, Any], version: int) -> dict[str, Any]:
+    """Return an algorithm's options. A user's algorithm may be built on one of pz's."""
+    options = dict(saved)
+    if options.keys() >= {"reflector", "reflection_tokens"}:  # R3L's
+        if options.pop("defaults", "legacy") == "legacy":
+            options = {**_R3L_OF_FORMAT_1.get(algorithm, {}), **options}
+        options.setdefault("outcome", "report")  # up to format 5
+        if (meta := options.pop("meta", "sft")) != "sft":
+            options["meta_weight"] = 0.0 if meta in ("off", False) else meta
+    if version <= 4 and options.keys() >= {"teacher_model", "clip_low"}:  # distill's
+        options.setdefault("divergence", "sampled")
+    if version <= 1 and "clipped" in options:
+        options["surrogate"] = "clip" if options.pop("clipped") else "reinforce"
+    if version <= 1 and options.pop("dynamic_sampling", True) is False:
+        options["max_rounds"] = 1
+    if options.get("overlong_limit") == _NO_OVERLONG_LIMIT:
+        del options["overlong_limit"]
+        options["overlong_factor"] = 0.0
+    return options
+
+
+def _read_failure(error: str) -> Failure:
+    from pz_agents.models.openai.refusals import Refusal, classify
+
+    name, _, text = error.partition(": ")
+    if name not in _OF_REQUESTS:
+        if name == "EnvError":
+            return "environment"
+        return "reward" if error.startswith("the reward function") else "agent"
+    if name != "TooLongError" and "context" not in text:
+        return "filtered" if "content filter withheld" in text else "no_reply"
+    if refused := _REFUSED.search(text):
+        words = _HINT.sub("", refused[2])
+        kind = classify(int(refused[1]), Refusal(None, words))
+        is_about_context = name == "TooLongError" or kind == "too_long" or "context" in words
+        return "context" if is_about_context and kind != "passing" else "no_reply"
+    return "no_reply" if _SILENCE.search(text) else "context"
