@@ -394,7 +394,6 @@ def plan(
     from pz_agents.commands.train_options import choose_settings
     from pz_agents.commands.train_start import check_limit
     from pz_agents.learner import memory
-    from pz_agents.learner.training_time import describe_time
     from pz_agents.learner.workload import find_workload
     from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.training.configure.ignored import list_ignored
@@ -425,12 +424,11 @@ def plan(
     if not has_memory_plan:
         raise ConfigError(
             f"this run of {chosen.algorithm} has no memory plan, as it trains no local language "
-            "model. To estimate its time and an API model's cost: pz-bench plan --help"
+            "model. To estimate an API model's cost: pz-bench plan --help"
         )
     placed = add_default_engine(chosen, machine)
     planned = memory.plan_memory(placed, machine, prompts)
     print(memory.plan_text(planned))
-    print(describe_time(planned))
     if machine.gpus:
         fitting = memory.fitting_presets(chosen, machine, prompts)
         print(f"Presets that fit: {', '.join(fitting) or 'none'}")

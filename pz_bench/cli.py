@@ -211,7 +211,8 @@ def plan(
 ) -> None:
     """Estimate what `run` would measure and what it would cost.
 
-    It takes the options of `run` and lists cells, tokens, hours, dollars, GPUs, memory and disk.
+    It takes the options of `run` and lists cells, tokens, dollars, GPUs, memory and disk.
+    A cell has a time once one of its seeds has finished.
     No cell is started, and no weights are downloaded. A machine without GPUs plans for 8x80.
     With --rehearse, exit status 2 means that a problem was found.
     """

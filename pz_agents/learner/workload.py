@@ -7,19 +7,8 @@ from typing import Any, NamedTuple
 
 from pz_agents.training.settings import TrainSettings
 
-LEARN_FLOPS = 1.7e14
-"""FLOPs a second that plans assume of a learner rank on an 80 GB data-centre GPU."""
-
 USED_TURNS = 0.5
-"""Share of the turns an episode may take that it takes. A language model in training takes all."""
-
-
-class RunTokens(NamedTuple):
-    """The tokens that a language model reads, writes and learns from in a whole run."""
-
-    reads: float
-    writes: float
-    learns: float
+"""Share of the turns an episode may take that it takes."""
 
 
 class Workload(NamedTuple):
@@ -33,7 +22,6 @@ class Workload(NamedTuple):
     names: the run's own dotted names for settings of ``training``, where they differ.
     slots: the episodes whose prompts a prior keeps in its prefix cache; 0: it is no prior.
     reads_states: the run's process reads every state itself, also beside engines.
-    tokens: what a prior is assumed to get through; None: it is no prior.
     keeps_rounded: its learner uses ``keep_rounded_weights``.
     """
 
@@ -45,7 +33,6 @@ class Workload(NamedTuple):
     names: Mapping[str, str] = {}
     slots: int = 0
     reads_states: bool = False
-    tokens: RunTokens | None = None
     keeps_rounded: bool = False
 
 

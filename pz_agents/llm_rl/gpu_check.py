@@ -22,7 +22,6 @@ from pz_agents.cluster.placement import local_devices
 from pz_agents.learner.critic import policy_and_critic
 from pz_agents.learner.memory import Machine, Shape, plan_memory, shape_of, size_text
 from pz_agents.learner.policy import PolicyUpdater, log_probs_of, micro_batch
-from pz_agents.learner.workload import LEARN_FLOPS
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import GenerateRequest, load_model, tiny_folder, vllm
 from pz_agents.models._trie_scores import Arithmetic
@@ -153,21 +152,21 @@ def train_by_trl(folder: Path) -> str:
 
 
 def measure_learner(folder: Path) -> str:
-    """Time updates, put their memory and speed beside the plan's, and check a trie's gradients."""
+    """Time updates, put their memory beside the plan's, and check a trie's gradients."""
     learner = _make_learner(build_model(folder))
     plan = plan_memory(learner.settings, Machine.here())
     _time_updates(learner, [_ROW_TOKENS])  # makes the optimizer's state
     repeated = _time_updates(learner, [_ROW_TOKENS] * _TIMED_UPDATES)
     varied = _time_updates(learner, [_ROW_TOKENS - 7 * n for n in range(1, _TIMED_UPDATES + 1)])
-    flops = 8 * plan.shape.parameters * repeated  # with recomputation, as the plan counts
+    flops = 8 * plan.shape.parameters * repeated  # with recomputation
     text = (
         f"{plan.shape.parameters:,} parameters learn from {repeated:,.0f} tokens a second at one "
         f"length, and {varied:,.0f} at new lengths"
     )
     if plan.gpus:
         text += (
-            f". That is {flops / 1e12:.1f} TFLOP/s; plans assume {LEARN_FLOPS / 1e12:.0f} for "
-            f"large models. Tensors took {size_text(torch.cuda.max_memory_allocated())}; the plan "
+            f". That is {flops / 1e12:.1f} TFLOP/s. "
+            f"Tensors took {size_text(torch.cuda.max_memory_allocated())}; the plan "
             f"says {size_text(plan.learner_bytes)}"
         )
     else:

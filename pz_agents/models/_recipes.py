@@ -25,7 +25,6 @@ class RecipeModel(Protocol):
     folder: Path
     record: Any
     parameters: int
-    tokens: float
 
     def build(self) -> Path:
         """Return the model's folder, built if it was not there."""

@@ -15,20 +15,15 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.policy_records.play import PlayRecord
-from pz_agents.pretraining._recipe import Recipe, make_record, read_recipe
+from pz_agents.pretraining._recipe import make_record, read_recipe
 from pz_agents.sdk.sources import named_paths, source_hash
 from pz_envs._caching import build_once
-from pz_envs.catalog import find
 from pz_envs.datasets import cache_dir, hash_content
 from pz_envs.files import write_atomic
 
 REVISION = 0
 """Raise it when a new default or new code gives a recipe other weights; a test notices."""
 
-_ONE_TURN_FAMILIES = ("countdown", "math")
-_USED_TURNS = 0.5
-_TURN_TOKENS = 45
-_DRILL_TOKENS = 10
 
 _logger = logging.getLogger(__name__)
 
@@ -67,11 +62,6 @@ class KeptModel:
         phrases = recipe.phrases if isinstance(recipe.phrases, int) else len(recipe.phrases)
         layer = 4 * recipe.width + 3 * (recipe.width * 5 // 2)
         return recipe.width * (recipe.vocabulary + phrases + recipe.layers * layer)
-
-    @property
-    def tokens(self) -> float:
-        """About how many tokens pretraining reads."""
-        return self.recipe.epochs * _estimate_epoch(self.recipe)
 
     def build(self) -> Path:
         """Return the model's folder. One process builds it, and any other waits for that one."""
@@ -122,13 +112,3 @@ def _hash_files(value: Any, key: str = "") -> Any:
     path = os.path.expanduser(value)
     is_path = key == "data" or "/" in value or os.path.isfile(path)
     return hash_content(Path(path)) if is_path and os.path.exists(path) else value
-
-
-def _estimate_epoch(recipe: Recipe) -> float:
-    tokens = float(_DRILL_TOKENS * recipe.arithmetic_drills)
-    for source in recipe.demonstrations:
-        is_short = find(source.env).family in _ONE_TURN_FAMILIES
-        turns = 1.0 if is_short else _USED_TURNS * source.max_turns
-        tokens += source.episodes * source.repeats * turns * _TURN_TOKENS
-    files = (Path(path).expanduser() for path in recipe.data)
-    return tokens + sum(file.stat().st_size / 4 for file in files if file.is_file())

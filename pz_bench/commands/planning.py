@@ -53,14 +53,14 @@ def print_plan(
     with contextlib.redirect_stdout(sys.stderr):  # a user's game may print
         warn(measure_games(cells))
     fit_jobs(cells, node.machine)
-    lines = plan_table.lines(cells, node, chosen.prices)
+    lines = plan_table.lines(cells, chosen.prices)
     if as_json:
-        print_json(plan_table.as_data(lines, gpu_price))
+        print_json(plan_table.as_data(lines, gpu_price, node))
     else:
         if not found.devices and any(cell.need.gpus for cell in cells):
             say(
-                f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "
-                "on the CPU and take far longer: run one seed, and the plan has its time"
+                f"this machine has no GPU, so the plan is for {USUAL}. Here those cells run "
+                "on the CPU and take far longer"
             )
         say(plan_table.to_text(lines, gpu_price, node, runs))
         warn(notes.list_warnings(cells))

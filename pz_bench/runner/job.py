@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
-from pz_agents.learner.episode_size import EpisodeTokens
 from pz_agents.learner.memory import Plan, PromptTokens
 from pz_agents.llm_rl.rehearsal_report import Rehearsal
 from pz_agents.models.metering import Spending
@@ -34,11 +33,6 @@ class Need:
     def gpus(self) -> int:
         """The most GPUs that it has at a time."""
         return max(self.ranks + (0 if self.shared else self.engines), self.engines, self.players)
-
-    def roles(self, devices: Sequence[str]) -> dict[str, Sequence[str]]:
-        """Return which of a training's ``devices`` its ranks and its engines are put on."""
-        first = 0 if self.shared else self.ranks
-        return {"ranks": devices[: self.ranks], "engines": devices[first : first + self.engines]}
 
 
 class PromptSizes(NamedTuple):
@@ -87,8 +81,7 @@ class Job:
     what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
-    ``plan`` measures ``prompts``, the ``bill``, the turns of the game's ``longest`` episode, and
-    the tokens of a ``training_episode``.
+    ``plan`` measures ``prompts``, the ``bill``, and the turns of the game's ``longest`` episode.
     ``row_label`` is the matrix's name for its row. ``is_first``: it begins before the others.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     ``outline`` is that of a cell with a user's code (``pz_bench.cell.outline``).
@@ -129,12 +122,6 @@ class Job:
     is_first: bool = False
     longest: int | None = None
     bill: BillRange | None = None
-    training_episode: EpisodeTokens | None = None
-
-    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
-        """Load a pickle; those of earlier releases lack the last fields."""
-        for name, value in {"is_first": False, "longest": None, "bill": None, **state[1]}.items():
-            setattr(self, name, value)
 
     @property
     def title(self) -> str:

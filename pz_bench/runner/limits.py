@@ -2,8 +2,9 @@
 
 A done cell costs what its files say: tokens at the model's price, or GPU hours. A running cell
 costs its estimate, or what it has spent if that is more. A cell is started only while all of that
-and its own estimate fit the limits of the matrix. Estimates can be too low, so running cells are
-stopped as soon as what was really spent reaches a limit; they keep their episodes and stay pending.
+and its own estimate fit the limits of the matrix. Time has no estimate, so a cell starts while any
+hours, and any dollars for its GPUs, are left. Running cells are stopped as soon as what was really
+spent reaches a limit; they keep their episodes and stay pending.
 Cells of API models check dollars and tokens before every request (``allowance.py``). They need no
 estimate of these, which may be a hundred times too high, and start while anything is left.
 Cells that other commands measure in the same store count like the command's own.
@@ -27,10 +28,7 @@ from pz_agents.training.spending import check_priced
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.allowance import UNITS, api_models, describe_stop, sum_bills
-from pz_bench.runner.estimates import (
-    Estimate,
-    estimate,
-)
+from pz_bench.runner.estimates import Estimate, estimate
 from pz_bench.runner.job import Job, Need
 from pz_bench.runner.protocol_tokens import estimate_tokens
 from pz_bench.store.sharing import Ledger, read_claim_seconds
@@ -65,20 +63,18 @@ class Cost(NamedTuple):
     hours: float = 0.0
 
 
-def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: float) -> Cost:
-    """Return what a cell is estimated to cost; a priced model reads its whole context each turn."""
+def expected(spec: CellSpec, guess: Estimate, price: Price | None) -> Cost:
+    """Return a cell's estimate, without time; a priced model reads its whole context each turn."""
     turns = max(1.0, USED_TURNS * spec.max_turns)
-    reads, writes = guess.evaluated_prompt_tokens, guess.evaluated_sampled_tokens
+    reads, writes = guess.prompt_tokens, guess.sampled_tokens
     if estimate_tokens(spec):  # each prompt is counted whole already
         turns = spec.max_turns
     elif price is not None:
         # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
         reads = guess.billed_prompt_tokens or (reads + writes) * (turns + 1) / 2
     reads = reads if spec.model else 0.0
-    usd = guess.gpu_hours * gpu_price
-    if price is not None:
-        usd = (reads * price.read + writes * price.write) / 1e6
-    return Cost(usd, reads + writes, spec.episodes * turns, guess.hours or 0.0)
+    usd = 0.0 if price is None else (reads * price.read + writes * price.write) / 1e6
+    return Cost(usd, reads + writes, spec.episodes * turns)
 
 
 def spent(
@@ -187,7 +183,7 @@ def gate(
         so_far = spent(runs, job, guess, price, gpu_price, prices)
         if not estimated or (job.spec.trains and not job.trains):  # the costly part is over
             return so_far
-        most = Cost(*map(max, so_far, expected(job.spec, guess, price, gpu_price)))
+        most = Cost(*map(max, so_far, expected(job.spec, guess, price)))
         return most._replace(usd=so_far.usd, tokens=so_far.tokens) if _is_metered(job) else most
 
     def may_not(job: Job) -> str | None:
@@ -204,10 +200,11 @@ def gate(
             if other.state != "running":
                 active.remove(name)
         total = costs if running else {**costs, job.id: cost(job, estimated=True)}
+        pays_gpus = job.need.gpus * gpu_price > 0 and not on_cpu
         for unit, limit in wanted.items():
             amount = math.fsum(getattr(part, unit) for part in total.values())
             is_over = amount > limit * _SLACK
-            is_used_up = amount >= limit and _pays_by_request(job, unit, prices)
+            is_used_up = amount >= limit and _spends_as_it_runs(job, unit, prices, pays_gpus)
             if is_over if running else is_used_up:
                 return describe_stop(unit, limit)
             if is_over:
@@ -228,8 +225,10 @@ def _is_metered(job: Job) -> bool:
     return job.spec.model in api_models(job.spec)
 
 
-def _pays_by_request(job: Job, unit: str, prices: Mapping[str, Price]) -> bool:
-    """Return whether each request of a cell's model takes some of ``unit``."""
+def _spends_as_it_runs(job: Job, unit: str, prices: Mapping[str, Price], pays_gpus: bool) -> bool:
+    """Return whether a cell takes some of ``unit`` that no estimate holds back for it."""
+    if unit == "hours" or (unit == "usd" and pays_gpus):
+        return True
     price = price_of(job.spec.model, prices)
     is_priced = price is not None and price.read + price.write > 0
     return _is_metered(job) and (unit == "tokens" or (unit == "usd" and is_priced))

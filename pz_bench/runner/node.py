@@ -2,7 +2,7 @@
 
 A cell that trains has one GPU for each learner rank and each engine, and sees no other. If those
 are several, it gives them back after training and is evaluated on one. Cells run side by side as
-GPUs and host memory allow. ``run`` and ``plan`` use the same ``Schedule``.
+GPUs and host memory allow.
 
 On a machine without GPUs none are counted. Two commands on one machine do not know of each other.
 """
@@ -170,7 +170,7 @@ def _check_memory(job: Job, machine: Machine) -> str | None:
         return None
     try:
         plan = plan_memory(settings, machine, _find_longest_prompts(job))
-        if isinstance(settings, TrainSettings):  # the estimates of time know no other
+        if isinstance(settings, TrainSettings):
             job.memory = plan
         check_plan(plan)
     except WrongModelError:

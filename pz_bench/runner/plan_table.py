@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import heapq
-import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from pz_agents.config.differences import spell_setting
 from pz_agents.learner.memory import size_text
@@ -20,30 +19,25 @@ from pz_bench.runner.allowance import api_models
 from pz_bench.runner.bill_range import BILL_ASSUMPTIONS, FURTHER_TOKENS
 from pz_bench.runner.downloads import list_models
 from pz_bench.runner.estimates import (
+    Disk,
     Estimate,
     assumptions,
     disk_use,
     estimate,
-    estimate_build_hours,
     estimate_learning_usd,
     estimate_prior_usd,
     find_prompt_tokens,
+    list_models_to_build,
     sister_key,
     sisters,
 )
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import expected
-from pz_bench.runner.node import Node, Schedule
+from pz_bench.runner.node import Node
 from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
 from pz_bench.runner.refusals import explain_refusal
 from pz_bench.texttable import count
 from pz_envs.catalog import find
-
-_START_SECONDS, _TORCH_START_SECONDS = 2, 15
-"""The imports of a cell without and with a network, on a Xeon of 2 GHz."""
-
-_CPU_RANGE = (0.5, 2.5)
-"""Real CPU time over its estimate, roughly. A first matrix, which compiles kernels, took 2.2."""
 
 _MOST_DIFFERENCES = 2
 """Settings that a line shows to tell its cell from others of the same title."""
@@ -52,34 +46,34 @@ _MOST_LISTED = 20
 """Cells of a published protocol that a plan lists one by one."""
 
 
-class Booking(NamedTuple):
-    """GPUs that a cell has from hour ``start`` to hour ``end`` of a run, and if it ``trains``."""
-
-    start: float
-    end: float
-    devices: tuple[str, ...]
-    trains: bool
-
-
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One cell of the plan. ``unpriced`` are its API models that have no price."""
+    """One cell of the plan.
+
+    ``hours`` is the mean time of its finished seeds; None without any. ``unpriced`` are its API
+    models that have no price.
+    """
 
     job: Job
     estimate: Estimate
     price: Price | None = None
-    bookings: Sequence[Booking] = ()
+    hours: float | None = None
     served_usd: float = 0.0
     unpriced: Sequence[str] = ()
     is_refused: bool = False
 
+    @property
+    def gpu_hours(self) -> float:
+        """Its GPUs times its measured hours; 0 without these."""
+        return self.estimate.gpus * (self.hours or 0.0)
+
     def usd(self, gpu_price: float) -> float:
         """Return what the cell is estimated to cost, in dollars; of a range, its upper end."""
-        if self.job.bill and self.price:
+        if self.price is None:
+            return self.gpu_hours * gpu_price + self.served_usd
+        if self.job.bill:
             return self.price.usd(self.job.bill.high) + self.served_usd
-        return (
-            expected(_shorten(self.job), self.estimate, self.price, gpu_price).usd + self.served_usd
-        )
+        return expected(_shorten(self.job), self.estimate, self.price).usd + self.served_usd
 
     def least_usd(self, gpu_price: float) -> float:
         """Return the lower end of the cell's range; without a range, its estimate."""
@@ -103,38 +97,21 @@ def _add_bill(job: Job, guess: Estimate) -> Estimate:
     return replace(guess, prompt_tokens=high.prompt_tokens, sampled_tokens=high.sampled_tokens)
 
 
-def _add_start(job: Job, guess: Estimate) -> Estimate:
-    """Add the start of its process to the time of a cell on a CPU; small cells take little else."""
-    if guess.hours is None or guess.measured or guess.gpus:
-        return guess
-    loads_torch = job.spec.is_trained or job.spec.model is not None
-    seconds = _TORCH_START_SECONDS if loads_torch else _START_SECONDS
-    return replace(guess, hours=guess.hours + seconds / 3600)
-
-
-def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[Line]:
+def lines(jobs: Sequence[Job], prices: Mapping[str, Price]) -> list[Line]:
     """Return the plan's lines in the order of ``jobs``; ``prices`` are those of a matrix."""
     known = sisters([(job.spec, job.measured_seconds) for job in jobs if job.measured_seconds > 0])
     prompts = {job.id: find_prompt_tokens(job) for job in jobs}
+    hours = {key: seconds / 3600 for key, seconds in known.items()}
     guesses = {
-        job.id: estimate(
-            _shorten(job),
-            known.get(sister_key(job.spec)),
-            job.need,
-            prompts.get(job.source or job.id),
-            job.prompts,
-            training_episode=job.training_episode,
-        )
+        job.id: estimate(_shorten(job), job.need, prompts.get(job.source or job.id), job.prompts)
         for job in jobs
     }
-    guesses = {job.id: _add_bill(job, _add_start(job, guesses[job.id])) for job in jobs}
-    bookings = _book(jobs, guesses, node)
     return [
         Line(
             job,
-            guesses[job.id],
+            _add_bill(job, guesses[job.id]),
             price_of(job.spec.model, prices),
-            bookings.get(job.id, ()),
+            hours.get(sister_key(job.spec)),
             estimate_prior_usd(_shorten(job), prices, job.prompts)
             + estimate_learning_usd(_shorten(job), prices),
             unpriced=_list_unpriced(job, prices),
@@ -150,32 +127,6 @@ def _list_unpriced(job: Job, prices: Mapping[str, Price]) -> list[str]:
     return sorted({without_address(model) for model in served if not price_of(model, prices)})
 
 
-def _book(
-    jobs: Sequence[Job], guesses: Mapping[str, Estimate], node: Node
-) -> dict[str, list[Booking]]:
-    """Return the GPUs of each unfinished job that fits, if every job takes its estimated time."""
-    left = {
-        job.id: replace(job) for job in jobs if job.state != "done" and job.fits and job.need.gpus
-    }
-    schedule = Schedule(left.values(), node)
-    bookings: dict[str, list[Booking]] = {name: [] for name in left}
-    ends: list[tuple[float, str]] = []
-    now = 0.0
-    while True:
-        while job := schedule.take():
-            guess = guesses[job.id]
-            hours = guess.hours or 0.0
-            if job.spec.trains:
-                hours = hours - guess.evaluation_hours if job.trains else guess.evaluation_hours
-            bookings[job.id].append(Booking(now, now + hours, job.devices, job.trains))
-            heapq.heappush(ends, (now + hours, job.id))
-        if not ends:
-            return bookings
-        now, name = heapq.heappop(ends)
-        trained, left[name].trains = left[name].trains, False
-        schedule.release(left[name], again=trained)
-
-
 def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> str:
     """Return the plan for a terminal; further evaluations are counted and have no line.
 
@@ -187,28 +138,29 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     """
     cells = [line for line in found if not line.job.source]
     on_gpus = any(line.estimate.gpus for line in cells)
-    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>9}"
-    layout += " {7:>6} {8:>5} {9:>7} {10:>9} {11:>9}  {6}" if on_gpus else "  {6}"
+    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>12}"
+    layout += " {7:>5} {8:>7} {9:>9} {10:>9}  {6}" if on_gpus else "  {6}"
     heads = ["cell", "state", "episodes", "tokens", "GPUs", "time", "what"]
-    rows = [layout.format(*heads, "start", "ranks", "engines", "a rank", "disk")]
+    rows = [layout.format(*heads, "ranks", "engines", "a rank", "disk")]
     names = _name_cells([line.job for line in cells])
     for line in cells:
         spec, guess = line.job.spec, line.estimate
+        tokens = 0 if line.is_refused else guess.prompt_tokens + guess.sampled_tokens
         rows.append(
             layout.format(
                 line.job.id,
                 store._state_name(line.job.state),
                 f"{spec.episodes} x {spec.max_turns}",
-                "-" if line.is_refused else _count_text(guess.prompt_tokens + guess.sampled_tokens),
+                _count_text(tokens) if tokens else "-",
                 guess.gpus or "-",
-                _hours_text(guess),
+                "?" if line.hours is None else _spell_hours(line.hours),
                 names[line.job.id],
                 *_node_texts(line),
             )
         )
     table, rows = rows, []
     owed = sum(line.job.state == "owed" for line in cells)
-    sums = _sum_unfinished(found, gpu_price)
+    sums = _sum_unfinished(found, gpu_price, node)
     evaluations = sums["evaluations"]
     further = f", with {count(evaluations, 'further evaluation')}" if evaluations else ""
     refused = sum(line.is_refused for line in cells)
@@ -216,35 +168,30 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     rows.append(
         f"{owed} of {len(cells)} cells are pending; "
         f"all {sums['cells']} that are not done{possible}{further}: "
-        f"at most {sums['turns']:,} turns of evaluation, "
-        f"about {_count_text(sums['tokens'])} tokens, "
-        f"{_total_text(sums['gpu_hours'], sums['core_hours'])}, "
-        f"{_cost_text(sums['least_usd'], sums['usd'], sums['unpriced'])}"
+        f"at most {sums['turns']:,} turns and about {_count_text(sums['tokens'])} tokens of "
+        f"evaluation, {_cost_text(sums)}"
     )
+    rows += _describe_time(sums)
     rows += _describe_range(cells)
     if refused:
         rows.append(f"{refused} cells cannot run on any machine; the reasons follow the table")
     if builds := sums["models_to_build"]:
-        named = ", ".join(f"{name} ({hours * 60:.1f} min)" for name, hours in builds.items())
-        rows.append(f"this time includes models that are built once from their recipes: {named}")
+        rows.append(f"models that are first built once from their recipes: {', '.join(builds)}")
     if on_gpus:
         fit = sum(line.job.fits for line in cells)
         rows.append(
-            f"on {node.machine}: {fit} of {len(cells)} cells fit, and take "
-            f"{_spell_hours(sums['node_hours'])}; disk: {size_text(sums['peak_bytes'])} at most, "
+            f"on {node.machine}: {fit} of {len(cells)} cells fit; "
+            f"disk: {size_text(sums['peak_bytes'])} at most, "
             f"{size_text(sums['kept_bytes'])} at the end, {size_text(store.free_bytes(runs))} free"
         )
         if sums["peak_bytes"] > store.free_bytes(runs):
             rows.append(f"warning: {runs} has too little room; name a larger disk with --runs")
-    if spread := [line.estimate for line in cells if line.job.trains and line.estimate.gpus > 1]:
-        rows.append(
-            f"{len(spread)} cells train on several GPUs and are then evaluated on one, which takes "
-            f"up to {_spell_hours(max(guess.evaluation_hours for guess in spread))} a cell"
-        )
+    if spread := sum(line.job.trains and line.estimate.gpus > 1 for line in cells):
+        rows.append(f"{spread} cells train on several GPUs and are then evaluated on one")
     plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
     if slow := [plan for plan in plans if not plan.settings.engines and not plan.settings.choose]:
         rows.append(
-            f"{len(slow)} cells sample with transformers, and their hours assume vLLM's speed. "
+            f"{len(slow)} cells sample with transformers. "
             "For vLLM, give their algorithms `train.engines` in the matrix's `adjust`"
         )
     if short := [plan.longest_row for plan in plans if not plan.fits_every_row]:
@@ -278,24 +225,31 @@ def _name_cells(jobs: Sequence[Job]) -> dict[str, str]:
     return names
 
 
-def _total_text(gpu_hours: float, core_hours: float) -> str:
-    """Return the time of all cells: on GPUs, and as a range on CPUs."""
-    texts = [f"{gpu_hours:,.0f} GPU hours"] if gpu_hours else []
-    if core_hours:
-        amount, unit = (core_hours, "hours") if core_hours >= 2 else (60 * core_hours, "minutes")
-        low, high = (amount * factor for factor in _CPU_RANGE)
-        texts.append(f"{math.floor(low):,} to {math.ceil(high):,} CPU-{unit}")
-    return " and ".join(texts) or "no estimate of the time"
+def _describe_time(sums: Mapping[str, Any]) -> list[str]:
+    """Return lines on the time of the cells that have a finished seed, and on the others."""
+    rows = []
+    if sums["hours"]:
+        rows.append(f"cells with a finished seed take {_spell_hours(sums['hours'])} in all")
+    if sums["untimed"]:
+        rows.append(f"no time yet for {count(sums['untimed'], 'cell')}: run one seed to measure it")
+    return rows
 
 
-def _cost_text(least_usd: float, usd: float, unpriced: Sequence[str]) -> str:
+def _cost_text(sums: Mapping[str, Any]) -> str:
+    """Return the dollars of all cells, and what they leave out."""
+    least_usd, usd = sums["least_usd"], sums["usd"]
     dollars = f"${usd:,.2f}"
     if least_usd < usd:
         dollars = f"{_dollars_text(least_usd)} to {_dollars_text(usd)}"
-    if not unpriced:
+    missing = []
+    if sums["unpriced"]:
+        missing.append(f"no price for {', '.join(sums['unpriced'])} (--price)")
+    if sums["untimed_on_gpus"]:
+        missing.append(f"no dollars yet for the GPUs of {count(sums['untimed_on_gpus'], 'cell')}")
+    if not missing:
         return dollars
     known = f"at least {dollars}, with " if usd >= 0.01 else ""
-    return f"{known}no price for {', '.join(unpriced)} (--price)"
+    return known + " and ".join(missing)
 
 
 def _dollars_text(usd: float) -> str:
@@ -334,9 +288,8 @@ def _describe_assumptions(plan: Sequence[Line]) -> str:
     if plan and all(line.job.bill for line in plan):
         return BILL_ASSUMPTIONS
     rehearsed = any(line.job.rehearsal for line in plan)
-    on_gpus = any(line.estimate.gpus for line in plan)
-    measured = any(line.job.prompts or line.job.training_episode for line in plan)
-    return assumptions(rehearsed, measured=measured, on_gpus=on_gpus)
+    measured = any(line.job.prompts for line in plan)
+    return assumptions(rehearsed, measured=measured)
 
 
 def _sum_by_family(cells: Sequence[Line]) -> list[str]:
@@ -355,32 +308,18 @@ def _sum_by_family(cells: Sequence[Line]) -> list[str]:
 
 
 def _node_texts(line: Line) -> list[str]:
-    """Return a cell's first hour, the GPUs of its ranks and engines, a rank's peak, its disk."""
+    """Return a cell's learner ranks and engines, a rank's peak memory, and its disk."""
     memory, peak = line.job.memory, disk_use(line.job).peak
     mark = "!" if memory and not memory.fits_every_row else ""
     return [
-        f"{line.bookings[0].start:,.0f}" if line.bookings else "-",
-        *map(_devices_text, _roles(line).values()),
+        str(line.job.need.ranks or "-"),
+        str(line.job.need.engines or "-"),
         mark + size_text(memory.learner_bytes) if memory else "-",
         size_text(peak) if peak else "-",
     ]
 
 
-def _roles(line: Line) -> dict[str, Sequence[str]]:
-    trainings = (booking.devices for booking in line.bookings if booking.trains)
-    return line.job.need.roles(next(trainings, ()))
-
-
-def _devices_text(devices: Sequence[str]) -> str:
-    """Return GPUs with commas between, or as ``2-7`` where their numbers follow one another."""
-    if len(devices) > 1 and devices[0].isdigit():
-        numbers = range(int(devices[0]), int(devices[0]) + len(devices))
-        if list(devices) == list(map(str, numbers)):
-            return f"{devices[0]}-{devices[-1]}"
-    return ",".join(devices) or "-"
-
-
-def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
+def as_data(found: Sequence[Line], gpu_price: float, node: Node) -> dict[str, Any]:
     """Return the plan for JSON: ``cells``, ``left`` (sums over cells not done), ``assumptions``."""
     cells = [
         {
@@ -399,17 +338,15 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
             "max_turns": line.job.spec.max_turns,
             "prompt_tokens": round(line.estimate.prompt_tokens),
             "sampled_tokens": round(line.estimate.sampled_tokens),
-            "trained_tokens": round(line.estimate.trained_tokens),
             "gpus": line.estimate.gpus,
-            "hours": line.estimate.hours,
-            "measured": line.estimate.measured,
+            "hours": line.hours,
             "usd": round(line.usd(gpu_price), 6),
             "least_usd": round(line.least_usd(gpu_price), 6),
             "unpriced": list(line.unpriced),
             "source": line.job.source or None,
             "fits": line.job.fits,
-            **_roles(line),
-            "bookings": [booking._asdict() for booking in line.bookings],
+            "ranks": line.job.need.ranks,
+            "engines": line.job.need.engines,
             "learner_bytes": line.job.memory and line.job.memory.learner,
             "engine_bytes": line.job.memory and line.job.memory.engine,
             "disk_bytes": disk_use(line.job)._asdict(),
@@ -417,40 +354,41 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
         }
         for line in found
     ]
-    left = _sum_unfinished(found, gpu_price)
+    left = _sum_unfinished(found, gpu_price, node)
     return {"cells": cells, "left": left, "assumptions": _describe_assumptions(found)}
 
 
-def _sum_unfinished(plan: Sequence[Line], gpu_price: float) -> Mapping[str, Any]:
+def _sum_unfinished(plan: Sequence[Line], gpu_price: float, node: Node) -> Mapping[str, Any]:
     left = [line for line in plan if line.job.state != "done" and not line.is_refused]
     guesses = [line.estimate for line in left]
-    booked = [(booking, line.job) for line in left for booking in line.bookings]
-    trainings = [(booking, disk_use(job)) for booking, job in booked if booking.trains]
-    on_disk = (
-        sum(
-            disk.peak if booking.end > last.start else disk.kept
-            for booking, disk in trainings
-            if booking.start <= last.start
-        )
-        for last, _ in trainings
-    )
-    builds = estimate_build_hours([line.job.spec for line in left])
-    on_cores = [guess.hours or 0.0 for guess in guesses if guess.gpus == 0]
+    untimed = [line for line in left if line.hours is None]
+    disk = _sum_disk([line.job for line in left if line.job.trains and line.job.fits], node)
     return {
         "cells": sum(not line.job.source for line in left),
         "evaluations": sum(bool(line.job.source) for line in left),
-        "node_hours": max((booking.end for booking, _ in booked), default=0.0),
-        "peak_bytes": max(on_disk, default=0),
-        "kept_bytes": sum(disk.kept for _, disk in trainings),
+        "peak_bytes": disk.peak,
+        "kept_bytes": disk.kept,
         "turns": sum(line.job.spec.episodes * _shorten(line.job).max_turns for line in left),
         "tokens": sum(guess.prompt_tokens + guess.sampled_tokens for guess in guesses),
-        "gpu_hours": sum(guess.gpu_hours for guess in guesses),
-        "core_hours": sum(on_cores) + sum(builds.values()),
-        "models_to_build": builds,
+        "hours": sum(line.hours or 0.0 for line in left),
+        "gpu_hours": sum(line.gpu_hours for line in left),
+        "untimed": len(untimed),
+        "untimed_on_gpus": sum(line.estimate.gpus > 0 for line in untimed),
+        "models_to_build": list_models_to_build([line.job.spec for line in left]),
         "usd": sum(line.usd(gpu_price) for line in left),
         "least_usd": sum(line.least_usd(gpu_price) for line in left),
         "unpriced": sorted({model for line in left for model in line.unpriced}),
     }
+
+
+def _sum_disk(trainings: Sequence[Job], node: Node) -> Disk:
+    """Return the disk space of trainings, in any order: at worst the largest come last."""
+    fewest_gpus = min((job.need.gpus for job in trainings if job.need.gpus), default=1)
+    side_by_side = len(node.devices) // fewest_gpus
+    disks = [disk_use(job) for job in trainings]
+    kept = sum(disk.kept for disk in disks)
+    temporary = heapq.nlargest(side_by_side, (disk.peak - disk.kept for disk in disks))
+    return Disk(kept + sum(temporary), kept)
 
 
 def _count_text(number: float) -> str:
@@ -463,10 +401,3 @@ def _count_text(number: float) -> str:
 
 def _spell_hours(hours: float) -> str:
     return f"{hours:,.1f} hours" if hours >= 1 else f"{hours * 60:.1f} minutes"
-
-
-def _hours_text(guess: Estimate) -> str:
-    if guess.hours is None:
-        return "?"
-    text = f"{guess.hours:.1f} h" if guess.hours >= 1 else f"{guess.hours * 60:.1f} min"
-    return text + ("*" if guess.measured else "")

@@ -17,7 +17,6 @@ import numpy as np
 
 from pz_agents._user_code import describe_error
 from pz_agents.acting.root_prior import GameKind, PriorInput
-from pz_agents.learner.episode_size import measure_episode
 from pz_agents.learner.memory import PromptTokens
 from pz_agents.llm_rl.stand_in import StandIn
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
@@ -27,12 +26,11 @@ from pz_agents.models.protocol import ChatModel, Completion
 from pz_agents.priorzero.prior import PRIORS
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.prompting.conversation import Conversation, find_template, for_family, write_reply
-from pz_agents.training.settings import TrainSettings
 from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec, canonical, training_settings
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.bill_range import measure_bill
-from pz_bench.runner.estimates import find_prompt_tokens, sister_key
+from pz_bench.runner.estimates import sister_key
 from pz_bench.runner.evaluation import agent_kwargs_of, env_kwargs_of
 from pz_bench.runner.game_probe import ProbedGame, probe_game, probe_opening
 from pz_bench.runner.job import BillRange, Job, PromptSizes
@@ -48,7 +46,7 @@ _BYTES_PER_TOKEN = 4
 
 
 def measure_games(jobs: Sequence[Job]) -> list[str]:
-    """Give the pending jobs their ``prompts``, ``longest``, ``training_episode`` and ``bill``.
+    """Give the pending jobs their ``prompts``, ``longest`` and ``bill``.
 
     Returns:
         A line for each game that could not be played, or whose length is a guess.
@@ -77,8 +75,6 @@ def measure_games(jobs: Sequence[Job]) -> list[str]:
                 f"{spec.env} is estimated to end at turn {job.longest}, where every scripted "
                 "episode was lost. If a better player lasts longer: --set max_turns=N"
             )
-        if spec.trains and isinstance(settings := training_settings(spec), TrainSettings):
-            job.training_episode = measure_episode(settings, find_prompt_tokens(job))
         if _is_billed(spec) and sister_key(spec) not in bills:
             with contextlib.suppress(PzError):  # the plan then assumes, and `run` reports the cause
                 bills[sister_key(spec)] = measure_bill(spec, game)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from pz_agents.learner.memory import Machine
@@ -14,10 +13,9 @@ from pz_agents.priorzero.rehearsal import PriorRehearser
 from pz_agents.training.configure.gpu_fit import shrink_to_gpus
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import CellSpec, training_settings
-from pz_bench.runner.estimates import estimate_step, sister_key
+from pz_bench.runner.estimates import sister_key
 from pz_bench.runner.evaluation import agent_kwargs_of, env_kwargs_of
 from pz_bench.runner.job import Job
-from pz_bench.runner.node import need_of
 
 _PROMPTED_TASKS = 4
 
@@ -59,7 +57,6 @@ def _rehearse(rehearser: PriorRehearser, job: Job, machine: Machine) -> Rehearsa
     spec = job.spec
     if job.trains:
         rehearsal = rehearser.run(shrink_to_gpus(training_settings(spec), machine), machine)
-        rehearsal = rehearsal.add(*_check_step(spec, rehearsal, machine))
     elif spec.protocol:
         note = "A protocol's prompts are not rehearsed; the plan estimates their tokens"
         return rehearser.probe(spec.env, env_kwargs_of(spec)).add(note)
@@ -84,21 +81,6 @@ def _prompted_settings(spec: CellSpec) -> TrainSettings:
     sizes = {"groups_per_step": min(spec.episodes, _PROMPTED_TASKS), "group_size": len(ROLES)}
     given = {key: value for key, value in play.items() if value is not None}
     return TrainSettings.model_validate({"steps": 1, **values, **sizes, **given})
-
-
-def _check_step(spec: CellSpec, rehearsal: Rehearsal, machine: Machine) -> Iterator[Problem]:
-    """Yield a problem if a worker or a learner rank would be ended before it finishes a step."""
-    settings = training_settings(spec)
-    has_limit = isinstance(settings, TrainSettings) and (settings.has_fleet or settings.sharded)
-    if not (machine.gpus and rehearsal.tokens and has_limit):
-        return
-    seconds = estimate_step(spec, need_of(spec, machine.gpus), rehearsal.tokens)
-    if seconds > settings.worker_seconds:
-        yield Problem(
-            f"A step takes about {seconds:,.0f} seconds, and its limit is "
-            f"{settings.worker_seconds:,.0f}",
-            f"Shorten the prompts, or --set worker_seconds={3600 * math.ceil(seconds / 1800)}",
-        )
 
 
 def _spell_for_matrix(problem: Problem, spec: CellSpec) -> Problem:

@@ -1,31 +1,33 @@
 """How long a run of several cells will still take.
 
-A running cell is judged by its own speed. For a pending one the plan's estimate is taken, scaled by
-how this run's cells so far compare with their estimates. Cells that train and cells that only
-evaluate have a scale each, since a short evaluation is mostly start-up.
+A running cell is judged by its own speed. Any other takes the mean time of its sisters (the same
+cell but for the seed) in this run. Without these, a training takes that of the other trainings,
+and an evaluation that of the other evaluations, or none before the first of them has a speed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import statistics
+from collections.abc import Sequence
 
-from pz_bench.runner.estimates import estimate
+from pz_bench.runner.estimates import sister_key
 from pz_bench.runner.job import Job
 from pz_bench.store.progress import RATE_LIMITED, phase_seconds_left
-
-_START_SECONDS = 2.0
-"""What even the smallest cell takes. It is also the estimate of a cell whose speed is unknown."""
 
 
 class TimeLeft:
     """Estimates the seconds until the last of a run's jobs ends."""
 
     def __init__(self) -> None:
-        self._planned: dict[str, float] = {}
+        self._sister_keys: dict[str, str] = {}
         self._most_running = 1
 
     def __call__(self, jobs: Sequence[Job]) -> float | None:
-        """Return the seconds; None until a job has a speed, under a rate limit, and at the end."""
+        """Return the seconds.
+
+        None until a job has a speed, which must be a training if one is left to do. Also None
+        under a rate limit, and at the end.
+        """
         running = [job for job in jobs if job.state == "running"]
         pending = [job for job in jobs if job.state == "owed" and not job.reason]
         self._most_running = max(self._most_running, len(running))
@@ -38,26 +40,24 @@ class TimeLeft:
                 known[job.id] = seconds
         if not known or not (running or pending):
             return None
-        scales = {
-            trains: self._scale([job for job in jobs if job.spec.trains == trains], known)
-            for trains in (False, True)
-        }
-        left = [
-            known.get(job.id, max(scales[job.spec.trains] * self._plan(job) - job.seconds, 0.0))
-            for job in (*running, *pending)
-        ]
-        return max(sum(left) / self._most_running, *left)
 
-    def _scale(self, jobs: Sequence[Job], seconds_left: Mapping[str, float]) -> float:
-        """Return the ratio of real to planned time of the jobs that have a speed; 1 without any."""
-        timed = [job for job in jobs if job.id in seconds_left]
-        if not timed:
-            return 1.0
-        seconds = sum(job.seconds + seconds_left[job.id] for job in timed)
-        return seconds / sum(map(self._plan, timed))
+        by_sisters: dict[str, list[float]] = {}
+        by_kind: dict[bool, list[float]] = {}
+        for job in jobs:
+            if job.id in known:
+                total = job.seconds + known[job.id]
+                by_sisters.setdefault(self._sister_key(job), []).append(total)
+                by_kind.setdefault(job.spec.trains, []).append(total)
+        left = []
+        for job in (*running, *pending):
+            totals = by_sisters.get(self._sister_key(job)) or by_kind.get(job.spec.trains)
+            if totals:
+                left.append(known.get(job.id, max(statistics.fmean(totals) - job.seconds, 0.0)))
+            elif job.spec.trains:
+                return None
+        return max(sum(left) / self._most_running, *left) if left else None
 
-    def _plan(self, job: Job) -> float:
-        if job.id not in self._planned:
-            hours = estimate(job.spec, need=job.need).hours or 0.0
-            self._planned[job.id] = 3600 * hours + _START_SECONDS
-        return self._planned[job.id]
+    def _sister_key(self, job: Job) -> str:
+        if job.id not in self._sister_keys:
+            self._sister_keys[job.id] = sister_key(job.spec)
+        return self._sister_keys[job.id]

@@ -17,6 +17,7 @@ from pz_bench.cli import main
 from pz_bench.runner import Job, limits
 from pz_bench.runner.estimates import estimate
 from pz_bench.runner.limits import Limits
+from pz_bench.runner.node import need_of
 from pz_envs.errors import ConfigError
 from tests.support.strict_server import StrictServer
 
@@ -83,23 +84,55 @@ def test_a_priced_model_reads_its_whole_context_every_turn():
     price = Price(read=1e6, write=0.0)
     once, again = guess.prompt_tokens, guess.sampled_tokens
     # Half of 8 turns: contexts of 1, 2, 3, 4 quarters of all that is ever added.
-    expected = limits.expected(spec, guess, price, 0.0)
+    expected = limits.expected(spec, guess, price)
     assert expected.usd == pytest.approx((once + again) * (1 + 2 + 3 + 4) / 4)
 
 
-def test_a_cell_without_a_price_costs_its_gpu_hours(make_cell):
-    spec = CellSpec(algorithm="zeroshot", env=COUNTDOWN, model="Qwen/Qwen2.5-7B-Instruct")
-    guess = estimate(spec)
-    assert limits.expected(spec, guess, None, 3.0).usd == pytest.approx(3.0 * guess.gpu_hours)
-    free = CellSpec(algorithm="random", env=COUNTDOWN)
-    assert limits.expected(free, estimate(free), None, 3.0).usd == 0
+def job_on_gpus(seed=0):
+    model = "Qwen/Qwen2.5-7B-Instruct"
+    spec = CellSpec(algorithm="zeroshot", env=COUNTDOWN, model=model, seed=seed)
+    parts = {"spec": spec.model_dump(mode="json")}
+    return Job(spec, cell_id(parts), parts, "owed", need=need_of(spec))
+
+
+@pytest.mark.parametrize(("gpus", "usd"), [(0, 0.0), (1, 2.5), (None, 2.5)])
+def test_a_finished_cell_costs_the_gpu_hours_that_it_had(tmp_path, gpus, usd):
+    job = job_on_gpus()
+    folder = store.create_cell(tmp_path, job.spec, job.parts)
+    store.finish_cell(folder, "done", seconds=3600.0, gpus=gpus)
+    assert limits.spent(tmp_path, job, estimate(job.spec), None, 2.5).usd == usd
+
+
+@pytest.mark.parametrize("on_cpu", [False, True])
+def test_a_dollar_limit_does_not_stop_a_cell_that_runs_on_a_cpu(tmp_path, on_cpu):
+    job = job_on_gpus()
+    may_not = limits.gate(tmp_path, [job], Limits(usd=0), {}, 2.5, on_cpu=on_cpu)
+    assert (may_not(job) is None) == on_cpu
+
+
+@pytest.mark.parametrize(("unit", "per_hour"), [("hours", 1.0), ("usd", 2.5)])
+def test_limit_on_time_starts_cells_while_any_is_left_and_stops_them(tmp_path, unit, per_hour):
+    done, job = job_on_gpus(0), job_on_gpus(1)
+    folder = store.create_cell(tmp_path, done.spec, done.parts)
+    store.finish_cell(folder, "done", seconds=3600.0, gpus=1)
+    done.state = "done"
+
+    def reason(hours):
+        return limits.gate(tmp_path, [done, job], Limits(**{unit: hours * per_hour}), {}, 2.5)(job)
+
+    assert f"{unit}; raise the limit" in reason(1.0)
+    assert reason(1.1) is None
+    store.create_cell(tmp_path, job.spec, job.parts)
+    job.state, job.seconds = "running", 1800.0
+    assert f"{unit}; raise the limit" in reason(1.4)
+    assert reason(1.6) is None
 
 
 def test_api_cell_starts_while_anything_is_left(tmp_path, make_cell):
     price = Price(read=0.0, write=1.0)
     done = keep(tmp_path, make_cell("zeroshot", COUNTDOWN, [1, 0], model=API, tokens=500_000))
     waiting = job_of(make_cell("zeroshot", COUNTDOWN, [], seed=1, episodes=2, model=API))
-    own = limits.expected(waiting.spec, estimate(waiting.spec), price, 0.0).usd
+    own = limits.expected(waiting.spec, estimate(waiting.spec), price).usd
     jobs, prices = [done, waiting], {"gpt-*": price}
 
     def reason(usd, **others):
@@ -117,7 +150,7 @@ def test_a_running_cell_holds_back_what_it_is_estimated_to_take(tmp_path, make_c
         job_of(make_cell("zeroshot", COUNTDOWN, [], seed=seed, episodes=2, model=API))
         for seed in (0, 1)
     ]
-    own = limits.expected(jobs[0].spec, estimate(jobs[0].spec), None, 0.0).steps
+    own = limits.expected(jobs[0].spec, estimate(jobs[0].spec), None).steps
     may_not = limits.gate(tmp_path, jobs, Limits(steps=1.5 * own), {}, 0.0)
     assert may_not(jobs[0]) is None
     jobs[0].state = "running"

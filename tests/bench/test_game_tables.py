@@ -14,7 +14,6 @@ from pz_bench.report import plots
 from pz_bench.report.content import game_tables
 from pz_bench.report.content.headline import headline
 from pz_bench.report.prose import findings
-from pz_bench.runner import estimates
 from pz_envs import catalog
 
 DETECTIVE, ZORK, PENTARI, ACORN = (
@@ -259,12 +258,3 @@ def test_a_cells_title_tells_presets_and_priors_apart():
     spec = CellSpec(algorithm="priorzero", env=ZORK, train=SMOLLM2)
     assert spec.title == "frontier smollm2 on pz/Zork1-v0, seed 0"
     assert spec._json_title(spec.title) == "priorzero smollm2 (frontier) on pz/Zork1-v0, seed 0"
-
-
-def test_the_plan_counts_the_turns_of_a_step_where_they_are_set():
-    def hours(algorithm, turns):
-        train = {"steps": 20, "turns_per_step": turns}
-        return estimates.estimate(CellSpec(algorithm=algorithm, env=DETECTIVE, train=train)).hours
-
-    for algorithm in ("unizero", "drrn", "graph"):
-        assert hours(algorithm, 1000) / hours(algorithm, 500) == pytest.approx(2, rel=0.05)

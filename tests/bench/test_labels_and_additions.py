@@ -163,12 +163,10 @@ def test_the_time_left_counts_pending_cells_at_the_speed_so_far(tmp_path):
     assert "2:55 left in all" in text.getvalue()
 
 
-def test_slow_evaluation_does_not_scale_trainings(tmp_path):
+def test_evaluation_gives_no_time_to_trainings(tmp_path):
     evaluation, training = runner.plan(tmp_path, expand(load_matrix({"rows": [RANDOM, TRAINED]})))
     evaluation.state, evaluation.seconds = "done", 1.0
-    expected = TimeLeft()([evaluation, training])
-    evaluation.seconds = 100.0
-    assert TimeLeft()([evaluation, training]) == expected
+    assert TimeLeft()([evaluation, training]) is None
 
 
 def test_time_left_ignores_stored_cells(tmp_path):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 from dataclasses import replace
 
@@ -42,32 +41,28 @@ def trained(model="tiny", seed=0, **train):
     return CellSpec(algorithm="grpo", env="pz/Countdown-v0", model=model, seed=seed, train=train)
 
 
-def assert_no_gpu_twice(cells):
-    bookings = [booking for cell in cells for booking in cell["bookings"]]
-    for one, other in itertools.combinations(bookings, 2):
-        if one["start"] < other["end"] and other["start"] < one["end"]:
-            assert not set(one["devices"]) & set(other["devices"])
-
-
-def test_all_fifty_cells_fit_eight_gpus_and_none_is_asked_for_twice(plan):
+def test_all_fifty_cells_fit_eight_gpus(plan):
     planned = plan("--gpus 8x80")
     cells = {cell["id"]: cell for cell in planned["cells"] if not cell["source"]}
     assert len(cells) == 50
     for cell in cells.values():
-        assert "".join(cell["ranks"]) == "".join(cell["engines"]) == "01234567"
+        assert cell["ranks"] == cell["engines"] == cell["gpus"] == 8
         assert 0 < sum(cell["learner_bytes"].values()) <= USUAL.usable
-        assert [len(booking["devices"]) for booking in cell["bookings"]] == [8, 1]
     further = [cell for cell in planned["cells"] if cell["source"]]
     assert len(further) == 50 + 10 * 7 * 2
-    for cell in further:
-        (booking,) = cell["bookings"]
-        assert booking["start"] >= cells[cell["source"]]["bookings"][0]["end"]
-    assert_no_gpu_twice(planned["cells"])
-    first = sorted(cells.values(), key=lambda cell: cell["bookings"][0]["start"])[:5]
-    assert len({cell["env"] for cell in first}) == 5
-    assert {cell["model"] for cell in first} == {SMALL}
+    assert {cell["gpus"] for cell in further} == {1}
     # Two policies a cell, in bfloat16.
     assert planned["left"]["kept_bytes"] == pytest.approx(25 * 4 * (1.544e9 + 7.616e9), rel=1e-3)
+    disks = [cell["disk_bytes"] for cell in cells.values()]
+    largest = max(disk["peak"] - disk["kept"] for disk in disks)
+    assert planned["left"]["peak_bytes"] == planned["left"]["kept_bytes"] + largest
+
+
+def test_the_smallest_training_of_each_environment_starts_first(tmp_path):
+    jobs = runner.plan(tmp_path, [cell for cell in expand(load_matrix("r3l")) if cell.trains])
+    first = Schedule(jobs, Node.of(USUAL)).waiting[:5]
+    assert len({job.spec.env for job in first}) == 5
+    assert {job.spec.model for job in first} == {SMALL}
 
 
 def test_the_plan_says_that_a_trained_cell_is_evaluated_on_one_gpu(tmp_path, capsys):
@@ -76,18 +71,17 @@ def test_the_plan_says_that_a_trained_cell_is_evaluated_on_one_gpu(tmp_path, cap
     assert "2 cells train on several GPUs and are then evaluated on one" in capsys.readouterr().out
 
 
-def test_cells_that_take_half_the_node_run_side_by_side(plan):
-    options = f"--gpus 8x80 --models {SMALL} --environments pz/Count* --algorithms grpo,raft,r3l"
-    cells = plan(f"{options} --set train.engines=2 --set best=false")["cells"]
-    assert [cell["bookings"][0]["start"] > 0 for cell in cells] == [False, False, True]
-    assert [cell["ranks"] for cell in cells[:2]] == [["0", "1"], ["4", "5"]]
-    assert_no_gpu_twice(cells)
+def test_cells_that_take_half_the_node_run_side_by_side(tmp_path):
+    specs = [trained(SMALL, seed, engines=2, learner_ranks=2) for seed in range(3)]
+    schedule = Schedule(runner.plan(tmp_path, specs), Node.of(USUAL))
+    assert [schedule.take().devices for _ in range(2)] == [tuple("0123"), tuple("4567")]
+    assert schedule.take() is None
 
 
 def test_a_cell_that_does_not_fit_is_refused_with_settings_that_do(plan):
     options = "--gpus 8x40 --models *7B* -e pz/Countdown-v0 -a grpo"
     cell, best = plan(options)["cells"]
-    assert (cell["fits"], best["fits"], cell["bookings"]) == (False, False, [])
+    assert (cell["fits"], best["fits"]) == (False, False)
     for remedy in (cell["reason"].partition("that fit: ")[2], "--set train.preset=8x40gb-7b"):
         changed = plan(f"{options} {remedy}")["cells"][0]
         assert (changed["fits"], changed["id"]) == (True, cell["id"])
@@ -127,7 +121,8 @@ def test_a_run_puts_its_processes_where_the_plan_says(train, monkeypatch):
     kinds = ("rank", "engine")
     dealt = {f"{kind}s": placement.resources_of(settings, kind, runtime).devices for kind in kinds}
     runtime.close()
-    assert dealt == need.roles(devices)
+    first = 0 if need.shared else need.ranks
+    assert dealt == {"ranks": devices[: need.ranks], "engines": devices[first:][: need.engines]}
 
 
 def test_only_what_computes_on_a_gpu_asks_for_one():

@@ -8,12 +8,12 @@ import sys
 
 import pytest
 
-from pz_agents.algorithms import ALGORITHMS
 from pz_agents.learner.memory import Machine
-from pz_bench import cli
+from pz_bench import cli, runner
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import BUILT_IN, expand, load_matrix
-from pz_bench.runner import estimates, limits, unavailable
+from pz_bench.runner import estimates, limits, plan_table, unavailable
+from pz_bench.runner.node import USUAL, Node, parameters
 
 ADJUSTED = """
 name: adjusted
@@ -73,12 +73,12 @@ def test_the_r3l_study_with_tiny_is_seventy_five_small_cells():
 
 
 def test_parameters_are_read_from_names_and_from_weight_files(tmp_path):
-    assert estimates.parameters("Qwen/Qwen2.5-1.5B-Instruct") == 1.5e9
-    assert estimates.parameters("HuggingFaceTB/SmolLM2-135M") == 1.35e8
-    assert estimates.parameters("openai:gpt-x@http://127.0.0.1:1/v1") is None
+    assert parameters("Qwen/Qwen2.5-1.5B-Instruct") == 1.5e9
+    assert parameters("HuggingFaceTB/SmolLM2-135M") == 1.35e8
+    assert parameters("openai:gpt-x@http://127.0.0.1:1/v1") is None
     (tmp_path / "model.safetensors").write_bytes(bytes(4000))
     (tmp_path / "config.json").write_text('{"dtype": "float32"}')
-    assert estimates.parameters(str(tmp_path)) == 1000
+    assert parameters(str(tmp_path)) == 1000
 
 
 def test_tokens_follow_from_the_budget():
@@ -92,42 +92,14 @@ def test_tokens_follow_from_the_budget():
         | {"max_new_tokens": 100, "preset": "8x80gb-7b"},
     )
     found = estimates.estimate(spec)
-    turns = 10 + 2 * 5 * 4 * 8  # one of two turns in evaluation, both in training
+    turns = 10  # one of two turns in each episode of the evaluation
     assert found.prompt_tokens == pytest.approx(turns * estimates.OBSERVATION_TOKENS)
     assert found.sampled_tokens == pytest.approx(turns * 100 * estimates.USED_REPLY)
-    assert found.trained_tokens == pytest.approx(2 * 160 * (150 + 30))
     assert found.gpus == 8
-    twice = estimates.estimate(spec.model_copy(update={"train": {**spec.train, "steps": 10}}))
-    assert found.hours < twice.hours < 2 * found.hours  # one checkpoint in both
+    assert limits.expected(spec, found, None).tokens == found.prompt_tokens + found.sampled_tokens
 
 
-def test_evaluation_s_tokens_are_told_apart_from_training_s():
-    spec = CellSpec(algorithm="zeroshot", env="pz/Countdown-v0", model="tiny", episodes=10)
-    played = estimates.estimate(spec)
-    assert played.evaluated_sampled_tokens == played.sampled_tokens > 0
-    spec = spec.model_copy(update={"algorithm": "grpo", "train": {"steps": 20, "preset": "none"}})
-    trained = estimates.estimate(spec)
-    assert trained.sampled_tokens > 10 * trained.evaluated_sampled_tokens > 0
-    # What a limit of a matrix counts is evaluation's.
-    counted = trained.evaluated_prompt_tokens + trained.evaluated_sampled_tokens
-    assert limits.expected(spec, trained, None, 0.0).tokens == counted
-
-
-def test_every_algorithm_that_reflects_is_estimated_with_its_reflections(monkeypatch):
-    own = {**ALGORITHMS, "of-my-own": ALGORITHMS["r3l"]}
-    monkeypatch.setattr("pz_agents.algorithms.ALGORITHMS", own)
-
-    def tokens(algorithm):
-        spec = CellSpec(algorithm=algorithm, env="pz/Countdown-v0", model="tiny", episodes=1)
-        return estimates.estimate(spec.model_copy(update={"train": {"steps": 50}})).sampled_tokens
-
-    plain = tokens("grpo")
-    assert tokens("dapo") == plain
-    for algorithm in ("r3l", "r3l-trinity-fork", "r3l-trinity-release", "of-my-own"):
-        assert tokens(algorithm) == pytest.approx(estimates.REFLECTION * plain, rel=0.01)
-
-
-def test_a_language_model_that_guides_a_world_model_is_estimated_too():
+def test_a_language_model_that_guides_a_world_model_takes_a_gpu():
     def found(algorithm, **train):
         spec = CellSpec(algorithm=algorithm, env="pz/Detective-v0", train={"steps": 20, **train})
         return estimates.estimate(spec)
@@ -137,49 +109,36 @@ def test_a_language_model_that_guides_a_world_model_is_estimated_too():
         found("priorzero", language={"model": model})
         for model in ("Qwen/Qwen2.5-0.5B-Instruct", "Qwen/Qwen2.5-7B-Instruct")
     )
-    assert small.prompt_tokens == large.prompt_tokens > 0
     assert small.gpus == large.gpus == 1
-    assert small.hours < large.hours
 
 
-def test_the_time_of_players_without_a_model_follows_from_what_they_do():
-    def hours(algorithm, **values):
-        spec = CellSpec(algorithm=algorithm, env="pz/Detective-v0", max_turns=30, **values)
-        return estimates.estimate(spec).hours
+def test_time_and_gpu_dollars_come_only_from_finished_seeds(tmp_path):
+    model, node = "Qwen/Qwen2.5-7B-Instruct", Node.of(USUAL)
+    spec = CellSpec(algorithm="zeroshot", env="pz/Countdown-v0", model=model)
+    specs = [spec.model_copy(update={"seed": seed}) for seed in range(3)]
+    jobs = runner.plan(tmp_path, specs)
 
-    quick = {"train": {"preset": "quick", "steps": 20}}
-    assert hours("random") < hours("mcts") / 50
-    assert hours("mcts", agent_kwargs={"simulations": 200}) == pytest.approx(4 * hours("mcts"))
-    assert hours("unizero", **quick) > 20 * hours("random")
-    doubled = {"train": {"preset": "quick", "steps": 40}}
-    assert 1.5 < hours("unizero", **doubled) / hours("unizero", **quick) < 2
-    assert hours("somebody:Agent") is None
+    def describe():
+        return plan_table.to_text(plan_table.lines(jobs, {}), 3.0, node, tmp_path)
 
-
-@pytest.mark.parametrize(("env", "seconds"), [("pz/ALFWorld-v0", 60), ("pz/WebShop-v0", 110)])
-def test_a_cell_of_mini_is_estimated_near_what_the_study_took(env, seconds):
-    cells = expand(load_matrix("study"))
-    spec = next(cell for cell in cells if (cell.algorithm, cell.env) == ("grpo", env))
-    assert seconds / 2 < 3600 * estimates.estimate(spec).hours < 2 * seconds
+    assert "no time yet for 3 cells" in describe()
+    assert "no dollars yet for the GPUs of 3 cells" in describe()
+    assert "$" not in describe()
+    for job, hours in zip(jobs, (1, 3), strict=False):
+        job.state, job.measured_seconds = "done", 3600 * hours
+    assert "take 2.0 hours in all" in describe()
+    assert "$6.00" in describe()
+    assert "no time yet" not in describe()
 
 
-def test_a_measured_sister_decides_the_time():
-    spec = CellSpec(algorithm="random", env="pz/Countdown-v0", seed=3)
-    sister = spec.model_copy(update={"seed": 1})
-    known = estimates.sisters([(sister, 10.0), (spec.model_copy(update={"seed": 2}), 26.0)])
-    found = estimates.estimate(spec, known[estimates.sister_key(spec)])
-    assert found.measured
-    assert found.hours == pytest.approx(18 / 3600)
-
-
-def test_the_command_prints_every_cell_with_id_gpus_tokens_and_hours(tmp_path, adjusted, capsys):
+def test_the_command_prints_every_cell_with_id_gpus_and_tokens(tmp_path, adjusted, capsys):
     runs = str(tmp_path / "runs")
     assert cli.main(["plan", "--matrix", adjusted, "--runs", runs, "--json"]) == 0
     found = json.loads(capsys.readouterr().out)
     assert len(found["cells"]) == 8
     big = next(cell for cell in found["cells"] if cell["model"] != "tiny")
     assert big["gpus"] > 0
-    assert big["hours"] > 0
+    assert big["hours"] is None
     assert big["sampled_tokens"] > 0
     assert cli.main(["plan", "--matrix", adjusted, "--runs", runs, "--models", "tiny"]) == 0
     text = capsys.readouterr().out
@@ -209,12 +168,6 @@ def test_a_matrix_without_models_is_expanded_without_torch():
     subprocess.run([sys.executable, "-c", script], check=True)
 
 
-def test_plan_counts_the_start_of_a_small_cell(tmp_path, capsys):
-    words = ["plan", "-a", "zeroshot", "--model", "tiny", "-e", "pz/Countdown-v0", "-n", "1"]
-    assert cli.main([*words, "--seeds", "0", "--runs", str(tmp_path), "--json"]) == 0
-    assert 10 < 3600 * json.loads(capsys.readouterr().out)["left"]["core_hours"] < 30
-
-
 def plan_rows(tmp_path, *rows):
     path = tmp_path / "rows.yaml"
     common = {"environments": ["pz/Countdown-v0"], "episodes": 4}
@@ -222,14 +175,13 @@ def plan_rows(tmp_path, *rows):
     assert cli.main(["plan", "--matrix", str(path), "--runs", str(tmp_path / "runs")]) == 0
 
 
-def test_cpu_plan_has_labels_and_one_range(tmp_path, capsys):
+def test_cpu_plan_has_labels(tmp_path, capsys):
     rows = ({"algorithms": ["random"], "env_kwargs": {"numbers": n}} for n in (3, 4))
     plan_rows(tmp_path, *rows, {"algorithms": ["expert"], "label": "solver"})
     printed = capsys.readouterr().out
-    for text in ("numbers=3\n", "numbers=4\n", "solver: expert", "0 to 1 CPU-minutes"):
+    for text in ("numbers=3\n", "numbers=4\n", "solver: expert", "no time yet for 3 cells"):
         assert text in printed
     assert "hours" not in printed
-    assert "TFLOP" not in printed
 
 
 @pytest.mark.parametrize(

@@ -78,8 +78,7 @@ def test_plan_measures_prompts(model, tmp_path):
         assert len(job.prompts.lengths) == 12
         assert 50 < job.prompts.lengths[0] < job.prompts.lengths[-1]
     sizes = jobs[0].prompts
-    by_turn = estimate(specs[0], prompts=sizes.added, sizes=sizes)
-    assert by_turn.trained_tokens > estimate(specs[0], prompts=sizes.added).trained_tokens
+    assert estimate(specs[0], prompts=sizes.added, sizes=sizes).billed_prompt_tokens > 0
 
 
 def plan(capsys, tmp_path, *words):

@@ -130,11 +130,6 @@ def test_reply_limit_is_not_in_the_range(capsys):
     assert limited["usd"] == plan(capsys, *words)["usd"]
 
 
-def test_training_is_planned_with_the_games_turns(capsys):
-    words = ["-a", "grpo", "--model", "recipe:fresh", "--set", "train.preset=recommended"]
-    assert plan(capsys, *words, "-e", f"{BOXES}:Boxes")["core_hours"] < 3 / 60
-
-
 def test_prompts_are_not_capped_at_max_tokens(capsys):
     words = ["-a", "zeroshot", "-e", "pz/Sokoban-v0", "-n", "1", "--model", API]
     assert plan(capsys, *words, "--set", "max_turns=300")["tokens"] > 150_000

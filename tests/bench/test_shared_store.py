@@ -156,7 +156,7 @@ def test_ledger_survives_a_torn_line():
 
 def test_gate_counts_the_cells_of_another_command():
     own, other = jobs = plan(2)
-    steps = limits.expected(own.spec, estimate(own.spec), None, 0.0).steps
+    steps = limits.expected(own.spec, estimate(own.spec), None).steps
     may_not = limits.gate(RUNS, jobs, limits.Limits(steps=steps + 1), {}, 0.0)
     assert may_not(own) is None
 

@@ -31,8 +31,7 @@ from pz_agents.acting.actor import Position, PriorActor
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.acting.warm_start.settings import OptionalWarmStart
-from pz_agents.learner.memory import COMMAND_TOKENS
-from pz_agents.learner.workload import USED_TURNS, RunTokens, Workload
+from pz_agents.learner.workload import USED_TURNS, Workload
 from pz_agents.models import KINDS, load_model, untrainable
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.planner.actor import PlannerActor, Play
@@ -159,7 +158,6 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
             is_frozen=not self.trains_language,
             names=PriorZeroSettings.learner_names,
             slots=min(self.slots, self.teaching.guided_episodes),
-            tokens=self.estimate_tokens(),
             keeps_rounded=True,
         )
 
@@ -171,11 +169,6 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         if phases.fair_trial and (phases.trial or self.trains_language):
             episodes += FAIR_TASKS
         return episodes * max(USED_TURNS * self.max_turns, 1)
-
-    def estimate_tokens(self) -> RunTokens:
-        """Return the tokens of a model that follows a warm start."""
-        taught = self.teaching.steps * self.teaching.tokens_per_step * self.trains_language
-        return RunTokens(reads=self.model_turns * COMMAND_TOKENS, writes=0, learns=taught)
 
     @property
     def _has_local_model(self) -> bool:

@@ -26,9 +26,6 @@ from pz_agents.acting.phases import Phase, Search, SearchAfterWarmUp, WarmUp
 from pz_agents.acting.policy_files import find_start, policy_folder, read_settings
 from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.acting.warm_start.phase import WarmStart
-from pz_agents.errors import WrongModelError
-from pz_agents.learner.memory import Machine, plan_memory
-from pz_agents.learner.training_time import estimate_run
 from pz_agents.planner.learner import PlannerLearner
 from pz_agents.planner.trainer import PlannerTrainer
 from pz_agents.policy_records.trained_tasks import write_trained
@@ -46,7 +43,6 @@ from pz_agents.priorzero.text.planner_prior import ModelPrior, PlannerPrior, War
 from pz_agents.priorzero.text.student import STATE_FILE, Student
 from pz_agents.priorzero.text.with_model import load_taught_player
 from pz_agents.runtime import Runtime
-from pz_agents.training.progress import format_seconds
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import generator
@@ -224,15 +220,10 @@ class TextTrainer(ActingTrainer):
 
     @staticmethod
     def describe_schedule(settings: Any) -> str:
-        """Return when a model that follows a warm start joins, and about how long it takes."""
+        """Return when a model that follows a warm start joins."""
         if not settings.has_both_priors:
             return ""
-        text = f"the language model joins after at most {settings.steps_without_model} steps"
-        with contextlib.suppress(WrongModelError):  # it has no plan
-            seconds = estimate_run(plan_memory(settings, Machine.here()))
-            if seconds >= 60:
-                text += f", and then needs up to about {format_seconds(seconds)}"
-        return text
+        return f"the language model joins after at most {settings.steps_without_model} steps"
 
     @staticmethod
     def may_restart(settings: Any, **parts: Any) -> bool:

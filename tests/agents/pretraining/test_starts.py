@@ -139,8 +139,8 @@ def test_a_plan_counts_a_recipe_in_another_role_and_does_not_build_it(role, spec
         "prior": {"algorithm": "priorzero-planner", "train": {"language": {"model": spec}}},
     }
     jobs = runner.plan(tmp_path / "runs", [CellSpec(env="pz/NumberLine-v0", **values[role])])
-    left = plan_table.as_data(plan_table.lines(jobs, Node.of(USUAL), {}), 1.0)["left"]
-    assert list(left["models_to_build"]) == ["recipe:line.json"]
+    left = plan_table.as_data(plan_table.lines(jobs, {}), 1.0, Node.of(USUAL))["left"]
+    assert left["models_to_build"] == ["recipe:line.json"]
     assert not find_recipe_model(spec).folder.exists()
 
 
@@ -150,8 +150,8 @@ def test_a_recipes_model_is_built_once_and_planned_alike_before_and_after(
     cell = CellSpec(algorithm="grpo", env="pz/NumberLine-v0", model=spec, train={"steps": 1})
 
     def plan():
-        lines = plan_table.lines(runner.plan(tmp_path / "runs", [cell]), Node.of(USUAL), {})
-        return lines[0].job.id, plan_table.as_data(lines, 1.0)["left"]
+        lines = plan_table.lines(runner.plan(tmp_path / "runs", [cell]), {})
+        return lines[0].job.id, plan_table.as_data(lines, 1.0, Node.of(USUAL))["left"]
 
     (first_id, before), record = plan(), read_play_record(spec)
     assert not find_recipe_model(spec).folder.exists()
@@ -164,8 +164,7 @@ def test_a_recipes_model_is_built_once_and_planned_alike_before_and_after(
     assert read_trained(spec)
     second_id, after = plan()
     assert (second_id, read_play_record(spec)) == (first_id, record)
-    assert (list(before["models_to_build"]), after["models_to_build"]) == (["recipe:line.json"], {})
-    assert before["core_hours"] > after["core_hours"]
+    assert (before["models_to_build"], after["models_to_build"]) == (["recipe:line.json"], [])
 
 
 def test_a_recipes_identity_follows_its_settings_and_files_and_not_its_place(spec, tmp_path):

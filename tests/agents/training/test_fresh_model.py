@@ -9,8 +9,6 @@ from pathlib import Path
 import pytest
 import torch
 
-from pz_agents.learner.memory import Machine, plan_memory
-from pz_agents.learner.training_time import estimate_run
 from pz_agents.learner.uniform_kl import kl_from_uniform
 from pz_agents.llm_rl.checks import check_conflicts
 from pz_agents.llm_rl.fresh_start import resolve_fresh_model
@@ -165,11 +163,3 @@ def test_stored_run_of_mini_keeps_its_settings(tmp_path):
 def test_grpo_learns_to_shake_the_boxes(tmp_path, seed, expect):
     verdict = train_both(build(seed=seed, steps=40), tmp_path).verdict
     expect(verdict.comparisons[0].shares["after_success"], ">=", 0.9)
-
-
-def test_planned_time_follows_the_game():
-    def estimate(**given):
-        return estimate_run(plan_memory(build(**given), Machine()))
-
-    # No episode of Boxes has over four turns, and a chosen command ignores the reply limit.
-    assert estimate(max_turns=100, max_new_tokens=200) == estimate(max_turns=4) < 180

@@ -10,7 +10,6 @@ from pz_agents.cli import app
 from pz_agents.commands.train_options import parse_assignments
 from pz_agents.errors import EngineStartError
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, plan_text
-from pz_agents.learner.training_time import estimate_run
 from pz_agents.llm_rl.default_engine import add_default_engine, survive_default_engine
 from pz_agents.priorzero.schedule import plan_updates
 from pz_agents.training.configure.loading import build_settings
@@ -82,12 +81,6 @@ def test_eight_cards_get_the_study(method, env):
 @pytest.mark.parametrize("env", [ZORK, LINE])
 def test_other_games_get_the_budget_of_auto(env):
     assert set(BUDGET) <= set(build("r3l", env).auto_chosen)
-
-
-def test_plan_counts_the_weights_that_ranks_send():
-    planned = plan(build("priorzero"))
-    slower = plan(build("priorzero", steps=200, episodes_per_step=32))
-    assert estimate_run(slower) - estimate_run(planned) == pytest.approx(100 * 10, rel=0.1)
 
 
 def test_why_names_the_recipe_and_each_departure():
@@ -188,14 +181,6 @@ def test_plan_chooses_for_the_described_cards():
     words = f"plan --gpus 8x80 --preset recommended --env {COUNTDOWN} --model {qwen('7B')}"
     text = CliRunner().invoke(app, words.split()).stdout
     assert "learner (8 x)" in text
-    assert "Time: roughly" in text
-
-
-@pytest.mark.parametrize("method", ["grpo", "priorzero"])
-@pytest.mark.parametrize("gpus", ["cpu", "8x80"])
-def test_planned_time_grows_with_the_steps(method, gpus):
-    short, long = (plan(build(method, LINE, "0.5B", gpus, steps=steps)) for steps in (8, 64))
-    assert 0 < 2 * estimate_run(short) < estimate_run(long)
 
 
 def test_matrix_is_planned_for_the_described_cards(tmp_path):
