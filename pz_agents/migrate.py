@@ -8,6 +8,7 @@ changes. A setting that a stored run lacks has its default, unless a function he
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -112,6 +113,21 @@ _OF_REQUESTS = ("RequestFailedError", "ModelError", "RefusedError", "TooLongErro
 _REFUSED = re.compile(r"refused a request for `.*?` with status (\d{3}): (.*)", re.DOTALL)
 _HINT = re.compile(r"\. See what it serves: .*", re.DOTALL)
 _SILENCE = re.compile(r"No connection to \S+, tried|\S+ did not answer within")
+
+
+def upgrade_verdict(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what a ``verdict.json`` of any format holds.
+
+    Format 4 recorded no tasks. Formats 5 to 12 stored a command to try, which becomes a note.
+    """
+    values = {key: value for key, value in values.items() if key != "lists_commands"}
+    if envs := values.get("after"):
+        values.setdefault("tasks", {env: [] for env in envs})
+        values.setdefault("trained_tasks", dict.fromkeys(envs))
+    if command := values.pop("command", None):
+        words = (word.replace("{run}", "RUN") for word in command)
+        values["notes"] = [*values.get("notes", ()), f"Try: {shlex.join(words)}"]
+    return values
 
 
 def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str, Any]:

@@ -82,17 +82,6 @@ class Bill(Settings):
             for model, spending in self.models.items()
         ]
 
-    def list_flags(self) -> list[str]:
-        """Return the flags that give another run the same limit, and the prices that it needs."""
-        if self.max_usd is None:
-            return []
-        flags = ["--max-usd", f"{self.max_usd:g}"]
-        for model, price in self.prices.items():
-            cached = price.read if price.cached is None else price.cached
-            rates = (price.read, price.write, cached, price.cache_write)
-            flags += ["--price", f"{model}={','.join(f'{x:g}' for x in rates if x is not None)}"]
-        return flags
-
     def metrics(self) -> dict[str, float]:
         """Return the totals as metrics of a step; none in a run without an API model."""
         total, usd = self.total, self.usd()

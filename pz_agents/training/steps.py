@@ -21,6 +21,7 @@ from typing import Any
 
 from pz_agents.algorithms import imitates
 from pz_agents.interrupt import Interrupt
+from pz_agents.models._recipes import is_fresh
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, write_trained
 from pz_agents.training import checkpoint
 from pz_agents.training.ending import Ending, StopReason, has_open_length, write_ending
@@ -31,9 +32,7 @@ from pz_agents.training.run_notes import NO_UPDATE, WarningLog
 from pz_agents.training.schedules import Stopper
 from pz_agents.training.spending import check_no_refusal, forget_replies, has_limit, read_bill
 from pz_agents.training.trainer import Trainer
-from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.judge import Judge, list_games
-from pz_agents.training.verdict.trend import episodes_per_step
+from pz_agents.training.verdict.judge import Judge, episodes_per_step, list_games
 from pz_agents.training.verdict.warning_signs import Warnings
 
 OnProgress = Callable[[int, int, Mapping[str, float]], None]
@@ -81,16 +80,18 @@ class Steps:
         rewards = [line["reward"] for line in lines if line.get("reward") is not None]
         self.rewards = deque(rewards, settings.save_every)
         self.finished = self.done > 0 and self._is_finished()
-        advice, is_imitation = Advice(settings, folder), imitates(settings.algorithm)
         turns = min((game.turns for game in list_games(trainer, settings)), default=0)
         self.warnings = Warnings(
-            imitates=is_imitation, advice=advice, given=warning_log.texts, max_turns=turns
+            imitates=imitates(settings.algorithm),
+            starts_fresh=is_fresh(getattr(settings, "model", None)),
+            given=warning_log.texts,
+            max_turns=turns,
         )
         self.warnings.recall(lines)
         self.progress, self._plan = progress, _plan_step(settings)
         for line in lines:
             progress.note_rewards(line)
-        self.judge = Judge(settings, folder, trainer, self.done, progress, advice, self.warnings)
+        self.judge = Judge(settings, folder, trainer, self.done, progress, self.warnings)
         self.began = self.collected = self.learned = time.monotonic()
         self._is_learning = self._save_failed = self._warned_of_overlap = False
 

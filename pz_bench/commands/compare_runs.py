@@ -21,12 +21,11 @@ from pz_agents import algorithms
 from pz_agents.methods import method_name
 from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import read_versioned_json
 from pz_agents.training.configure.origins import ABSENT, DEFAULT, Origin, SettingPath, find_origin
 from pz_agents.training.inputs import read_file_hashes, read_input_hashes
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import StoredRun, compare_values, read_stored_run
-from pz_agents.training.verdict import VERDICT, Comparison, build_verdict
+from pz_agents.training.verdict import Comparison, build_verdict, read_stored_verdict
 from pz_agents.training.verdict.pairing import Paired, pair_verdicts
 from pz_bench.commands.run_curves import Panel, describe_panel, draw_panels, list_panels
 from pz_bench.report.content.curves import Training, count_episodes
@@ -117,7 +116,7 @@ def read_run(folder: Path) -> Run:
         # The rewards of its training are the expert's.
         hidden = dict.fromkeys(("reward", "success"))
         steps = [line | hidden | {"imitation_loss": line.get("loss")} for line in steps]
-    verdict = read_versioned_json(folder / VERDICT) if (folder / VERDICT).is_file() else {}
+    verdict = read_stored_verdict(folder)
     return Run(folder, stored, count_episodes(algorithm, stored.values, steps), verdict)
 
 
@@ -193,7 +192,7 @@ def render(compared: ComparedRuns, *, details: bool) -> Iterator[str | Table]:
         if points:
             yield f"  In the game's points: A {points[0]:z.4g}, B {points[1]:z.4g}"
     for side, run in () if compared.verdicts else compared.runs.items():
-        own = build_verdict(run.verdict, run.folder)
+        own = build_verdict(run.verdict)
         for verdict in own.comparisons if own else ():
             yield f"\n{side} by itself, in {verdict.env}: {verdict.headline()}"
             yield from verdict.table()
@@ -275,7 +274,7 @@ def _list_differing(compared: ComparedRuns, keys: Set[str]) -> list[str]:
 def _explain_lack(run: Run) -> str:
     """Return why a run's verdict cannot be paired with any other; empty if it can."""
     if run.verdict.get("after"):
-        return "" if "tasks" in run.verdict else "is of a release that recorded no tasks"
+        return "" if any(run.verdict["tasks"].values()) else "has recorded no tasks"
     if error := run.verdict.get("error"):
         return f"could not play its verdict ({error})"
     is_over = run.steps and run.steps[-1]["step"] >= run.stored.values.get("steps", 0)

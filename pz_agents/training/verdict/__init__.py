@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import functools
 import math
-import shlex
 import statistics
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents._legacy.verdicts import FIRST_EXACT_FORMAT
+from pz_agents.migrate import upgrade_verdict
 from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.training._run_files import read_versioned_json
 from pz_agents.training.verdict.measures import (
@@ -34,13 +33,9 @@ from pz_agents.training.verdict.samples import (
     estimate,
     paired_sign,
 )
-from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.pickles import unpickle_with_defaults
 
 VERDICT = "verdict.json"
-
-RUN = "{run}"
-"""Stands for the run's folder in a stored command."""
 
 _SOLVED = 0.95
 _FEW_TASKS = 10
@@ -107,7 +102,7 @@ class Comparison:
     @property
     def was_solved(self) -> bool:
         """Whether nearly every episode is won, before and after, and winning is all that counts."""
-        return solves(self.before) and solves(self.after)
+        return _solves(self.before) and _solves(self.after)
 
     @property
     def has_too_few_tasks(self) -> bool:
@@ -189,7 +184,7 @@ class Verdict:
     Attributes:
         step: the step after which the run was measured.
         comparisons: one for each environment of the run.
-        notes: what limits the figures, and what to try next.
+        notes: what limits the figures.
         model_alone: where a language model guides a search, its play without the search, under
             "before" and "after" training. In these comparisons, ``before`` is the model alone and
             ``after`` is the whole agent.
@@ -271,18 +266,26 @@ def read_verdict(run: str | Path) -> Verdict | None:
     Raises:
         DataError: its ``verdict.json`` cannot be read.
     """
-    path = Path(run) / VERDICT
-    return build_verdict(read_versioned_json(path), Path(run)) if path.is_file() else None
+    return build_verdict(read_stored_verdict(Path(run)))
+
+
+def read_stored_verdict(run: Path) -> dict[str, Any]:
+    """Return what the ``verdict.json`` in the folder ``run`` holds; nothing without that file.
+
+    Raises:
+        DataError: it cannot be read.
+    """
+    path = run / VERDICT
+    return upgrade_verdict(read_versioned_json(path)) if path.is_file() else {}
 
 
 def count_verdict_episodes(run: str) -> int:
     """Return how many episodes a run's verdict has; 0 without one."""
-    path = find_run_folder(run) / VERDICT
-    return int(read_versioned_json(path).get("episodes", 0)) if path.is_file() else 0
+    return int(read_stored_verdict(find_run_folder(run)).get("episodes", 0))
 
 
-def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
-    """Return the verdict of what ``run``'s ``verdict.json`` holds; None before it has ended."""
+def build_verdict(stored: Mapping[str, Any]) -> Verdict | None:
+    """Return the verdict of what a run's ``verdict.json`` holds; None before it has ended."""
     if not stored.get("after"):
         return None
 
@@ -292,9 +295,8 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
             _find_columns(stored.get(player, {}), env),
             stored["after"][env],
             random,
-            stored.get("tasks", {}).get(env, ()),
-            stored.get("trained_tasks", {}).get(env, 0),
-            exact=(stored.get(FORMAT_KEY) or FORMAT_VERSION) >= FIRST_EXACT_FORMAT,
+            stored["tasks"][env],
+            stored["trained_tasks"][env],
             expert=expert,
         )
 
@@ -316,10 +318,8 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
     warm_start = tuple(
         compare_with("warm_start", env, {}, {}) for env in stored.get("warm_start", ())
     )
-    notes = list(stored.get("notes", ()))
-    if command := stored.get("command"):
-        notes.append(f"Try: {shlex.join(word.replace(RUN, str(run)) for word in command)}")
-    return Verdict(stored["step"], comparisons, tuple(notes), model_alone, warm_start)
+    notes = tuple(stored.get("notes", ()))
+    return Verdict(stored["step"], comparisons, notes, model_alone, warm_start)
 
 
 def _find_columns(by_env: Mapping[str, Columns], env: str) -> Columns:
@@ -341,7 +341,6 @@ def compare(
     tasks: Sequence[str] = (),
     trained_tasks: int | None = 0,
     *,
-    exact: bool = True,
     expert: Columns | None = None,
 ) -> Comparison:
     """Compare the players by the first measure that has clearly changed.
@@ -381,7 +380,7 @@ def compare(
     @functools.cache
     def lead(other: str, measure: str) -> int:
         baseline = others[other].get(measure, ())
-        return direction * paired_sign(after[measure], baseline, clusters, exact=exact)
+        return direction * paired_sign(after[measure], baseline, clusters)
 
     start, end, chance, solver = (
         {name: estimate(name, values, clusters) for name, values in player.items()}
@@ -400,7 +399,7 @@ def compare(
     ]
     effect = min(unproven_effects, default=0.0)
     needed = 0
-    if exact and effect >= _MIN_EFFECT and len(clusters) <= _MAX_EPISODES_PER_TASK * count:
+    if effect >= _MIN_EFFECT and len(clusters) <= _MAX_EPISODES_PER_TASK * count:
         needed = count_needed_episodes(effect, len(unproven_effects))
     comparison = Comparison(
         *(env, start, end, chance, measure, lead("before", measure), lead("random", measure)),
@@ -417,7 +416,7 @@ def compare(
     return replace(comparison, only_avoids_costs=gives_up and is_by_reward)
 
 
-def solves(player: Mapping[str, Estimate]) -> bool:
+def _solves(player: Mapping[str, Estimate]) -> bool:
     """Return whether a player wins nearly every episode, and no reward tells its wins apart."""
     return "reward" not in player and "success" in player and player["success"].mean >= _SOLVED
 

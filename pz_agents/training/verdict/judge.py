@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import math
 from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import replace
 from pathlib import Path
@@ -26,22 +27,24 @@ from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.failures import is_scored
 from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import ExpertAgent, RandomAgent
-from pz_agents.training._run_files import read_json, write_json
-from pz_agents.training.ending import read_ending
+from pz_agents.training._run_files import write_json
 from pz_agents.training.inputs import starting_models
-from pz_agents.training.metrics import STEPS, read_metrics
+from pz_agents.training.metrics import STEPS
 from pz_agents.training.progress import Progress
 from pz_agents.training.spending import check_no_refusal
 from pz_agents.training.trainer import Trainer
-from pz_agents.training.verdict import VERDICT, Verdict, build_verdict, match_env
-from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.causes import find_cause, list_cut
+from pz_agents.training.verdict import (
+    VERDICT,
+    Verdict,
+    build_verdict,
+    match_env,
+    read_stored_verdict,
+)
 from pz_agents.training.verdict.measures import avoids_costs, is_clipped, tabulate
 from pz_agents.training.verdict.start import SMALL_BUNDLED, can_rebuild, rebuild
-from pz_agents.training.verdict.trend import episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
 from pz_agents.types import STOPPED, Action, Trajectory, Turn
-from pz_envs._formats import NewerFormatError
+from pz_envs._formats import FORMAT_KEY, NewerFormatError
 from pz_envs.errors import DataError, PzError
 from pz_envs.seeding import generator
 from pz_envs.textenv import known_commands
@@ -66,6 +69,15 @@ class _Measured(NamedTuple):
     figures: _Figures
     tasks: dict[str, list[str]]
     episodes: Sequence[Trajectory] = ()
+
+
+def episodes_per_step(settings: Any) -> int:
+    """Return about how many episodes a step plays."""
+    if getattr(settings, "turns_per_step", 0):
+        return math.ceil(int(settings.turns_per_step) / int(settings.max_turns))
+    if hasattr(settings, "episodes_per_step"):
+        return int(settings.episodes_per_step)
+    return int(settings.groups_per_step * settings.group_size)
 
 
 def count_episodes(settings: Any) -> int:
@@ -115,11 +127,10 @@ class Judge:
         trainer: Trainer,
         done: int,
         progress: Progress,
-        advice: Advice,
         warnings: Warnings,
     ) -> None:
         self._settings, self._folder, self._trainer = settings, folder, trainer
-        self._progress, self._advice, self._warnings = progress, advice, warnings
+        self._progress, self._warnings = progress, warnings
         self._has_own_rewards = any(
             getattr(settings, name, "") for name in ("reward_function", "reward_model")
         ) and not getattr(settings, "own_algorithm", "")
@@ -130,8 +141,6 @@ class Judge:
         self._count = count_episodes(settings)
         if settings.verdict_episodes is None:
             self._count = self._stored.get("episodes", self._count)
-        if "lists_commands" in self._stored:
-            advice.lists_commands = self._stored["lists_commands"]
 
     def begin(self, done: int, *, has_parts: bool) -> None:
         """Measure a new run's start, unless that can wait. A run that goes on loses its verdict.
@@ -140,10 +149,10 @@ class Judge:
         """
         if done:
             if self._stored.get("after"):
-                self._write(after={}, step=None, notes=[], command=[], text=[])
+                self._write(after={}, step=None, notes=[], text=[])
         elif self._count:
             with self._keep_error():
-                self._probe_lists()
+                self._write()  # the number of episodes holds for a resumed run too
                 if self._trainer.keep_start():
                     return
                 if not has_parts and can_rebuild(self._settings, type(self._trainer)):
@@ -190,22 +199,15 @@ class Judge:
             "tasks": after.tasks,
             "trained_tasks": overlaps,
         }
-        verdict = build_verdict(self._stored | values, self._folder)
+        verdict = build_verdict(self._stored | values)
         assert verdict is not None
         if expert := self._play_expert(verdict, after.figures):
             values["expert"] = expert
-            verdict = build_verdict(self._stored | values, self._folder)
+            verdict = build_verdict(self._stored | values)
             assert verdict is not None
-        lines = read_metrics(self._folder / "metrics.jsonl")
-        self._advice.rebuilds_start = "rebuilds_start" in self._stored
-        ending = read_ending(self._folder, self._settings)
-        cause = find_cause(verdict, self._settings, self._advice, lines, after.episodes, ending)
-        notes = [*self._list_limits(verdict, after.episodes), *([cause.text] if cause else [])]
-        command = [*cause.command, *self._advice.limit_flags] if cause and cause.command else []
-        values |= {"notes": notes, "command": command}
-        text = str(replace(verdict, notes=tuple(notes)))
-        self._write(**values, text=text.splitlines())
-        STEPS.info("%s", build_verdict(self._stored, self._folder))
+        verdict = replace(verdict, notes=tuple(self._list_limits(verdict, after.episodes)))
+        self._write(**values, notes=list(verdict.notes), text=str(verdict).splitlines())
+        STEPS.info("%s", verdict)
 
     @contextlib.contextmanager
     def _keep_error(self) -> Iterator[None]:
@@ -299,19 +301,6 @@ class Judge:
             _check_some_whole(played)
             self._stored["warm_start"] = self._tabulate(played)
 
-    def _probe_lists(self) -> None:
-        """Play one turn, so that warnings know whether the game lists its commands."""
-        for game in list_games(self._trainer, self._settings)[:1]:
-            agent = _RandomPlayer()
-            with self._progress.phase("opening the game"):
-                self._play_game(agent, game.model_copy(update={"turns": 1}), range(1))
-            self._note_lists(agent)
-        self._write()
-
-    def _note_lists(self, agent: _RandomPlayer) -> None:
-        if agent.lists_commands is not None:
-            self._stored["lists_commands"] = self._advice.lists_commands = agent.lists_commands
-
     def _play_random(self) -> None:
         """Store the figures of random play, in the environments where it is defined."""
         played: list[Trajectory] = []
@@ -320,8 +309,6 @@ class Judge:
             for game in games:
                 agent = _RandomPlayer()
                 first = self._play_game(agent, game, range(1))
-                if game is games[0]:
-                    self._note_lists(agent)
                 # A reward function may read what only a model's episode has.
                 if agent.is_defined and not self._has_own_rewards:
                     played += first + self._play_game(agent, game, range(1, self._count))
@@ -376,7 +363,7 @@ class Judge:
                 "so rewards are compared."
             )
         for by_game in (False, True):
-            if len(cut := list_cut(played, by_game=by_game)) >= _MANY_CUT * len(played) > 0:
+            if len(cut := _list_cut(played, by_game=by_game)) >= _MANY_CUT * len(played) > 0:
                 turns = max(len(episode.steps) for episode in cut)
                 limit = f"The turn limit (`max_turns={turns}`)"
                 if by_game:
@@ -399,6 +386,15 @@ class Judge:
                 yield f"Before this run, `{model}` had seen only tasks that come with pz."
 
 
+def _list_cut(played: Sequence[Trajectory], *, by_game: bool) -> list[Trajectory]:
+    """Return the episodes that the game's own limit, or else `max_turns`, ended before a win."""
+    return [
+        episode
+        for episode in played
+        if episode.truncated == "turns" and episode.cut_by_game == by_game and not episode.success
+    ]
+
+
 def _group_by_env(played: Sequence[Trajectory]) -> dict[str, list[Trajectory]]:
     """Return each environment's episodes, in the order of their numbers."""
     return {
@@ -410,14 +406,12 @@ def _group_by_env(played: Sequence[Trajectory]) -> dict[str, list[Trajectory]]:
 class _RandomPlayer(RandomAgent):
     """Plays at random, and notes at the first turn whether the environment says how."""
 
-    lists_commands: bool | None = None
-    is_defined = False
+    is_defined: bool | None = None
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
-        if self.lists_commands is None:
+        if self.is_defined is None:
             env = turns[0].episode.env
-            self.lists_commands = bool(known_commands(turns[0].info))
-            self.is_defined = self.lists_commands or (
+            self.is_defined = bool(known_commands(turns[0].info)) or (
                 env is not None and env.random_action(generator(0)) is not None
             )
         return super().act(turns)
@@ -443,8 +437,9 @@ def _check_some_whole(played: Sequence[Trajectory]) -> None:
 def _read_stored(folder: Path) -> dict[str, Any]:
     """Return what ``verdict.json`` holds. A damaged one is measured again, as far as can be."""
     try:
-        return read_json(folder / VERDICT)
+        stored = read_stored_verdict(folder)
     except NewerFormatError:
         raise
     except DataError:
         return {}
+    return {key: value for key, value in stored.items() if key != FORMAT_KEY}

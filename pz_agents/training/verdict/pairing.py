@@ -37,9 +37,10 @@ def pair_verdicts(
         trained: the keys of the tasks that either run was trained on; None if not known.
         has_same_rewards: whether the runs have the same reward function and reward model.
     """
-    for env, tasks in first.get("tasks", {}).items():
-        other = match_env(second.get("tasks", {}), env)
-        if not (other and first["after"] and second["after"]):
+    if not (first.get("after") and second.get("after")):
+        return
+    for env, tasks in first["tasks"].items():
+        if not (other := match_env(second["tasks"], env)):
             continue
         numbers = _number_episodes(tasks), _number_episodes(second["tasks"][other])
         shared = [episode for episode in numbers[0] if episode in numbers[1]]

@@ -15,7 +15,6 @@ from typing import NamedTuple
 import numpy as np
 import scipy  # imports each of its parts when it is first used
 
-from pz_agents._legacy.verdicts import approximate_p
 from pz_agents.rollout.evaluate import wilson
 from pz_envs.seeding import generator
 
@@ -42,21 +41,14 @@ class Estimate(NamedTuple):
     episodes: int
 
 
-def paired_sign(
-    first: Sequence[float],
-    second: Sequence[float],
-    tasks: Sequence[str] = (),
-    *,
-    exact: bool = True,
-) -> int:
+def paired_sign(first: Sequence[float], second: Sequence[float], tasks: Sequence[str] = ()) -> int:
     """Return 1 if ``first`` is clearly higher on the same episodes, -1 if lower, else 0.
 
     This is a two-sided sign-flip permutation test at 5 % on each task's sum of differences.
-    For wins and losses it is McNemar's exact test. Only old verdicts are not ``exact``.
+    For wins and losses it is McNemar's exact test.
     """
     gaps = _list_gaps(first, second, tasks)
-    p_value = _sign_flip_p if exact else approximate_p
-    if len(gaps) < FEWEST_SAMPLES or p_value(gaps) >= ALPHA:
+    if len(gaps) < FEWEST_SAMPLES or _sign_flip_p(gaps) >= ALPHA:
         return 0
     return 1 if math.fsum(gaps) > 0 else -1
 

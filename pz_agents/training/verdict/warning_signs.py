@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping
 from pz_agents.rollout.activity import Activity
 from pz_agents.rollout.evaluate import wilson
 from pz_agents.training.metrics import share_of_cut_replies
-from pz_agents.training.verdict.advice import Advice
 
 _LOOK_BACK = 5
 _COLLAPSE_STEPS = 10
@@ -29,6 +28,11 @@ _ROUNDING = 1e-6
 _INVALID = "actions were invalid"
 _CUT = "were cut at `max_new_tokens`"
 _RAISE_TOKENS = "Raise `max_new_tokens`"
+_CHECK_REPLIES = (
+    "Compare the replies in rollouts.jsonl with what the environment expects. Where commands are "
+    "listed, `choose` keeps a language model to them"
+)
+_EASE_TASKS = "Try easier tasks (`env_kwargs`), or a start that wins some of them"
 _RAISE_TURNS = "If the environment needs more turns, raise `max_turns`"
 
 _logger = logging.getLogger(__name__)
@@ -42,7 +46,7 @@ class Warnings:
 
     Args:
         imitates: the run learns from an expert's episodes, not from rewards.
-        advice: chooses the hints that depend on the run's settings.
+        starts_fresh: the run's language model begins with random weights.
         given: the warnings of the run before it was resumed.
         max_turns: the run's lowest turn limit; 0 if it is not known.
     """
@@ -51,11 +55,11 @@ class Warnings:
         self,
         *,
         imitates: bool = False,
-        advice: Advice | None = None,
+        starts_fresh: bool = False,
         given: Iterable[str] = (),
         max_turns: int = 0,
     ) -> None:
-        self._imitates, self._advice = imitates, advice or Advice()
+        self._imitates, self._starts_fresh = imitates, starts_fresh
         self._last: deque[Mapping[str, float]] = deque(maxlen=_LOOK_BACK)
         self._idle: deque[bool] = deque(maxlen=_COLLAPSE_STEPS)
         self._busy_steps = 0
@@ -78,7 +82,7 @@ class Warnings:
             return
         if not self.has_said(_INVALID) and _is_most(played.invalid, played.turns):
             text = f"{played.invalid} of the last {played.turns} {_INVALID}"
-            self._warn(_INVALID, text, self._advice.for_invalid_actions())
+            self._warn(_INVALID, text, _CHECK_REPLIES)
         if not self.has_said(_CUT) and _is_most(played.cut_replies, played.replies):
             self._warn_of_cuts(f"{played.cut_replies} of the last {played.replies} replies")
 
@@ -88,7 +92,7 @@ class Warnings:
         self._check_retries(metrics)
         if (invalid := metrics.get("invalid_actions", 0.0)) > _MOST:
             text = f"{invalid:.0%} of this step's {_INVALID}"
-            self._warn(_INVALID, text, self._advice.for_invalid_actions())
+            self._warn(_INVALID, text, _CHECK_REPLIES)
         else:
             self._check_turn_limit(metrics)
         if clipped := metrics.get("train/clipped_targets"):
@@ -102,9 +106,10 @@ class Warnings:
         if cut / _LOOK_BACK >= _MANY_CUT:
             self._warn_of_cuts(f"{cut / len(self._last):.0%} of the replies of the last steps")
         self._check_groups(metrics)
-        if signs := self.describe_collapse():
+        if signs := self._describe_collapse():
             text = f"the policy has collapsed: {signs}"
-            self._warn("has collapsed", text, self._advice.for_collapse())
+            hint = "Train again with a lower `learning_rate`, or a higher `temperature`"
+            self._warn("has collapsed", text, hint)
         self._check_rewards(metrics)
 
     def _note(self, metrics: Mapping[str, float]) -> None:
@@ -145,7 +150,7 @@ class Warnings:
             hint,
         )
 
-    def describe_collapse(self) -> str:
+    def _describe_collapse(self) -> str:
         """Return what shows that a policy which once explored now repeats itself; else nothing.
 
         A policy that has solved its tasks may do so.
@@ -171,26 +176,25 @@ class Warnings:
         if success >= _SOLVED:
             return f"{success:.0%} of the attempts succeed", "Take harder tasks, or end the run"
         if (invalid := self._mean("invalid_actions")) > _MOST:
-            return f"{invalid:.0%} of the actions are invalid", self._advice.for_invalid_actions()
+            return f"{invalid:.0%} of the actions are invalid", _CHECK_REPLIES
         if (cut := self._mean("cut_replies")) >= _MANY_CUT:
             return f"{cut:.0%} of the replies are cut before their end", _RAISE_TOKENS
         if cause := self._explain_equal_attempts(success):
-            next_run = self._advice.next_run() if self._mean("success") < _SOLVED else ""
-            return cause, ". ".join(filter(None, ("Raise `temperature`", next_run)))
+            return cause, "Raise `temperature`"
         if (cut := self._mean("truncated_turns")) >= _MOST:
             if self._is_games_limit(cut, self._mean("turns")):
                 cause = f"{cut:.0%} of the episodes are cut by the game's own limit"
-                return cause, self._advice.for_hard_tasks()
+                return cause, _EASE_TASKS
             return f"{cut:.0%} of the episodes are cut by the turn limit", _RAISE_TURNS
         if (cut := self._mean("truncated")) >= _MOST:
             cause = f"{cut:.0%} of the episodes are cut by a limit, as that on repeated actions"
-            return cause, self._advice.for_invalid_actions()
+            return cause, _CHECK_REPLIES
         if (reward := self._mean("reward")) > 0:
             return f"They earn {reward:.3g} on average", "Pay better attempts more than worse ones"
-        if self._advice.starts_fresh:
+        if self._starts_fresh:
             cause = "A fresh model begins with random play, which seldom wins here"
             return cause, "A few wins can be enough, so let it train until the verdict"
-        return "The tasks are too hard for this model", self._advice.for_hard_tasks()
+        return "The tasks are too hard for this model", _EASE_TASKS
 
     def _explain_equal_attempts(self, success: float = 0.0) -> str:
         """Return what shows that the model does not explore; empty if nothing does."""
@@ -215,7 +219,7 @@ class Warnings:
                 "nothing to learn from",
                 f"none of the first {episodes:.0f} episodes raised the score, so there is nothing "
                 "to learn from yet" + (". Nearly all were cut by the turn limit" if is_cut else ""),
-                _RAISE_TURNS if is_cut else self._advice.for_hard_tasks(),
+                _RAISE_TURNS if is_cut else _EASE_TASKS,
             )
 
     def _check_turn_limit(self, metrics: Mapping[str, float]) -> None:

@@ -244,10 +244,3 @@ def test_unreadable_reply_is_asked_again_by_a_later_run_only(useless, method):
             getattr(runs[run], method)(MOMENTS[:1])
             counts.append(len(asked))
     assert counts == [1, 0, 1, 0]
-
-
-def test_advised_command_keeps_the_limit_of_dollars(tmp_path):
-    with ChatPrior(ranks) as server, meter_run(tmp_path, 2.5, {"*": Price(read=0.4, write=1.6)}):
-        train(settings_of(small_run(server.spec, steps=1, verdict_episodes=4)), tmp_path)
-    command = json.loads((tmp_path / "verdict.json").read_text())["command"]
-    assert command[-4:] == ["--max-usd", "2.5", "--price", "*=0.4,1.6,0.4"]

@@ -18,7 +18,6 @@ from pz_agents.prompting.reflection import FIELDS
 from pz_agents.training.resuming import check_resumable, keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_agents.training.settings import algorithm_options
-from pz_agents.training.verdict.advice import Advice
 from pz_envs.catalog import families
 from pz_envs.errors import ConfigError
 from pz_envs.replies import parse_reply
@@ -82,12 +81,6 @@ def test_thinking_is_refused_where_it_cannot_work(babbler):
         ZeroShot(ScriptedModel(["up"]), choose="think")
     with pytest.raises(ConfigError, match="48 or more"):
         ZeroShot(babbler, max_new_tokens=16, choose="think")
-
-
-def test_the_advice_to_a_run_with_engines_is_one_that_vllm_can_follow():
-    for tokens, value in ((512, "think"), (16, "whole")):
-        settings = settings_of(LAKE | {"engines": 1, "max_new_tokens": tokens})
-        assert f"choose={value}" in Advice(settings).for_invalid_actions()
 
 
 def test_any_model_writes_a_report_that_leads_to_a_constrained_retry(babbler):

@@ -12,4 +12,4 @@ def test_invalid_actions_are_named_with_choose_and_not_the_turn_limit(caplog):
     for text in caplog.messages:
         assert "98%" in text
         assert "max_turns" not in text
-    assert caplog.text.count("Set `choose=true`") == 1
+    assert caplog.text.count("`choose` keeps") == 1

@@ -12,7 +12,6 @@ from pz_agents.rollout.activity import count_episode, count_turn, note_reward
 from pz_agents.training import progress
 from pz_agents.training.metrics import step_line
 from pz_agents.training.run import settings_of, train
-from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.warning_signs import Warnings
 from tests.support.clock import freeze_clock
 
@@ -119,7 +118,7 @@ def test_invalid_and_cut_replies_are_reported_within_the_step_and_once(tmp_path,
     for steps in (1, 2):
         train(settings_of(values | {"steps": steps}), tmp_path)
     assert "8 of the last 8 actions were invalid" in caplog.text
-    for words in ("actions were invalid", "were cut at `max_new_tokens`", "`--preset recommended`"):
+    for words in ("actions were invalid", "were cut at `max_new_tokens`", "`choose` keeps"):
         assert caplog.text.count(words) == 1
 
 
@@ -137,24 +136,6 @@ def test_attempts_that_do_not_differ_are_named_as_the_cause(caplog, metrics, cau
     assert cause in text
     assert "too hard" not in text
     assert "max_turns" not in text
-
-
-def test_no_hint_advises_what_the_run_has_done(tmp_path):
-    (tmp_path / "policy").mkdir()
-    (tmp_path / "config.json").write_text(json.dumps({"algorithm": "sft"}))
-    chooses = settings_of({"env": LINE, "choose": True})
-    after_sft = chooses.model_copy(update={"model": str(tmp_path / "policy")})
-    assert "choose" not in Advice(chooses).for_invalid_actions()
-    assert "sft" in Advice(chooses).for_invalid_actions()
-    assert "sft" not in Advice(after_sft).for_invalid_actions()
-    searches = settings_of({"env": LINE, "algorithm": "unizero", "preset": "quick"})
-    ending = f"--env {LINE} --preset recommended"
-    assert Advice(searches).next_run().endswith(f"--algorithm unizero {ending}")
-    recommended = searches.model_copy(update={"preset": "recommended"})
-    assert Advice(recommended).next_run().endswith(f"--algorithm planner {ending}")
-    planner = settings_of({"env": LINE, "algorithm": "planner"})
-    assert not Advice(planner.model_copy(update={"preset": "recommended"})).next_run()
-    assert "--model mini" in Advice(settings_of({"env": LINE, "model": "mini"})).next_run()
 
 
 def test_a_search_that_never_scores_says_so(caplog):
@@ -260,7 +241,6 @@ def test_unchanged_step_keeps_its_line(metrics, seconds, capsys, monkeypatch):
 
 
 def test_fresh_model_is_given_time_for_its_first_wins(caplog):
-    settings = settings_of({"algorithm": "grpo", "env": LINE, "model": "recipe:fresh"})
-    Warnings(advice=Advice(settings)).observe(NO_SIGNAL)
+    Warnings(starts_fresh=True).observe(NO_SIGNAL)
     assert "let it train" in caplog.text
-    assert "planner" not in caplog.text
+    assert "too hard" not in caplog.text

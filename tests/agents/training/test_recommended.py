@@ -15,9 +15,6 @@ from pz_agents.training.configure.better_command import suggest_command
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.configure.remarks import explain_settings
 from pz_agents.training.resuming import compare_values, write_settings
-from pz_agents.training.verdict import RUN, Verdict, compare
-from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.causes import find_cause
 from pz_agents.unizero.settings import LatentSettings
 from pz_bench.cell import training_settings
 from pz_bench.matrix import Matrix, expand
@@ -311,28 +308,13 @@ def follow(advice):
     return result.stdout
 
 
-def test_advice_keeps_the_prior_and_the_turn_limit():
-    settings = build("priorzero", preset="quick", model="mini-shop", max_turns=7)
-    printed = follow(Advice(settings).next_run())
-    assert "language.model = mini-shop (given)" in printed
-    assert "max_turns = 7 (given)" in printed
-
-
-def test_advice_keeps_the_teacher():
-    settings = build("distill", preset=None, model="mini", options={"teacher_model": "tiny"})
-    assert "options.teacher_model = tiny (given)" in follow(Advice(settings).next_run())
-
-
 def test_advice_names_a_model_for_free_text(door):
     given = {"preset": None, "env_kwargs": {"lists": False}}
-    grpo = build("grpo", door, **given)
     unizero = build("unizero", env_kwargs={"admissible_commands": False})
     with pytest.raises(ConfigError) as planner:
         check_environment(door, build("planner", door, **given))
     refusals = unizero.explain_refusal(), str(planner.value)
-    after_play = Advice(grpo)
-    after_play.lists_commands = False
-    for advice in (after_play.next_run(), *refusals):
+    for advice in refusals:
         assert ": pz-agents train" in advice
         assert "model = smollm2 (given)" in follow(advice)
 
@@ -343,16 +325,6 @@ def test_refusal_keeps_what_was_given(door):
         build("grpo", door, **given)
     refusal = build("unizero", COUNTDOWN, env_kwargs={"numbers": 4}).explain_refusal()
     assert "env_kwargs.numbers = 4 (given)" in follow(refusal)
-
-
-def test_decayed_run_is_advised_a_longer_new_run(tmp_path):
-    settings = build("grpo", COUNTDOWN, steps=4)
-    write_settings(tmp_path, settings)
-    lost = {"success": [0] * 40, "score": [0] * 40}
-    verdict = Verdict(4, (compare(COUNTDOWN, lost, lost, lost),))
-    cause = find_cause(verdict, settings, Advice(settings), [{"reward": 0.0}] * 4, [])
-    assert cause.command[-2:] == ("--out", f"{RUN}-2")
-    assert "steps = 8 (given)" in follow(shlex.join(cause.command).replace(RUN, str(tmp_path)))
 
 
 def test_named_specialist_adds_its_recorded_arguments():

@@ -116,7 +116,6 @@ def test_a_limit_that_users_code_hides_in_another_error_is_named(tmp_path, micro
         (tmp_path / "judge.py").write_text(source)
         with pytest.raises(LimitReachedError, match="With a higher limit"):
             train(settings, tmp_path / "run")
-    assert not any("--max-usd" in path.read_text() for path in tmp_path.glob("run/verdict.json"))
 
 
 def test_a_reply_that_a_reward_function_fails_on_is_asked_anew(tmp_path, micro, no_plots):

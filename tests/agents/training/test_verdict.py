@@ -2,24 +2,18 @@
 
 import json
 import random
-import shlex
 from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 from scipy import stats
-from typer.testing import CliRunner
 
-from pz_agents.cli import app
 from pz_agents.commands.train_console import show_result
 from pz_agents.policy_records.trained_tasks import count_trained, task_key
 from pz_agents.priorzero.trainer import PriorZeroTrainer
-from pz_agents.training.ending import Ending
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict import Verdict, build_verdict, compare, judge, read_verdict
-from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.causes import find_cause
 from pz_agents.training.verdict.judge import count_episodes, gives_verdict
 from pz_agents.training.verdict.measures import tabulate
 from pz_agents.training.verdict.samples import estimate, paired_sign
@@ -201,36 +195,6 @@ def test_warning_blames_max_turns_only_if_reached(turns):
     assert warnings.has_said("max_turns") == (turns == 20)
 
 
-@pytest.mark.parametrize(
-    ("in_training", "won", "trained_tasks", "has_memorised"),
-    [
-        (0.9, 4, 0, True),
-        (0.9, 14, 0, True),
-        (0.9, 30, 0, False),
-        (0.3, 4, 0, False),
-        (0.9, 4, 40, False),
-        (0.9, 4, None, False),
-    ],
-)
-def test_memorising_is_advised_a_model(in_training, won, trained_tasks, has_memorised):
-    lines = [{"reward": 0.02 * step, "success": in_training} for step in range(30)]
-    settings = settings_of({"env": LINE, "algorithm": "planner"})
-    tasks = list(map(str, range(40)))
-    verdict = Verdict(30, (compare(LINE, wins(2), wins(won), wins(2), tasks, trained_tasks),))
-    cause = find_cause(verdict, settings, Advice(settings), lines, [])
-    assert ("memorised" in cause.text) == ("--model" in cause.command) == has_memorised
-    assert ("--steps" in cause.command) != has_memorised
-
-
-def test_plateau_at_random_gets_no_more_steps():
-    lines = [{"reward": reward, "reward_std": 0.1} for reward in (0.0, 0.5, 0.5)]
-    settings = settings_of({"env": LINE, "algorithm": "learn"})
-    verdict = Verdict(3, (compare(LINE, wins(0), wins(20), wins(20)),))
-    cause = find_cause(verdict, settings, Advice(settings), lines, [])
-    assert cause.text.endswith("not clearly in the last third. Try another model or method.")
-    assert not cause.command
-
-
 def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(
     tmp_path, capsys, seed, expect
 ):
@@ -285,37 +249,6 @@ def test_chats_are_judged_by_their_held_out_loss_if_any_are_held_out(
         assert "Random play is not defined" in printed.out
     else:
         assert "No verdict: no data set has `split: eval`" in printed.err
-
-
-@pytest.mark.parametrize(
-    ("won", "slope", "is_given"), [(25, 0.02, True), (25, 0.0, False), (40, 0.02, False)]
-)
-def test_more_steps_are_advised_while_an_unsolved_game_improves(won, slope, is_given, tmp_path):
-    lines = [{"step": step, "reward": slope * step} for step in range(1, 31)]
-    settings = settings_of({"env": LINE, "preset": "auto"})
-    verdict = Verdict(30, (compare(LINE, wins(2), wins(won), wins(2)),))
-    cause = find_cause(verdict, settings, Advice(settings), lines, [])
-    assert (cause is not None and cause.command[-2:] == ("--steps", "60")) == is_given
-
-
-@pytest.mark.parametrize("steps", [30, 80])
-def test_converged_run_is_advised_no_more_steps(steps):
-    lines = [{"step": step, "reward": 0.02 * step, "reward_std": 0.1} for step in range(1, 31)]
-    values = {"env": LINE, "algorithm": "planner", "steps": steps, "stop_early": True}
-    settings = settings_of(values)
-    verdict = Verdict(30, (compare(LINE, wins(2), wins(25), wins(2)),))
-    ending = Ending(30, "converged" if steps > 30 else "steps")
-    cause = find_cause(verdict, settings, Advice(settings), lines, [], ending)
-    assert (cause is None) == (steps > 30)
-
-
-def test_more_steps_are_advised_where_only_the_retries_win():
-    lines = [{"step": step, "reward": 0.0, "improve": 0.1} for step in range(1, 5)]
-    settings = settings_of({"env": LINE, "algorithm": "r3l"})
-    verdict = Verdict(4, (compare(LINE, wins(0), wins(0), wins(0)),))
-    cause = find_cause(verdict, settings, Advice(settings), lines, [])
-    assert cause.text.startswith("10% of the retries")
-    assert cause.command[-2:] == ("--steps", "8")
 
 
 def figures(rewards, *, scores=None, won=None, most=1.0):
@@ -427,7 +360,7 @@ class Quitter:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("game", ["Mine", "MineWithExpert"])
-def test_quitter_gets_the_expert_and_a_command(game, tmp_path, no_plots, monkeypatch):
+def test_quitter_gets_the_expert(game, tmp_path, no_plots, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "mine.py").write_text(
         f"from {__name__} import {game} as Base\nclass Game(Base): ..."
@@ -437,7 +370,6 @@ def test_quitter_gets_the_expert_and_a_command(game, tmp_path, no_plots, monkeyp
     verdict = train(settings, tmp_path / "run").verdict
     assert str(verdict).startswith("Verdict: it only learned to avoid costs, not to win.")
     assert ("expert success 100.0 %" in str(verdict)) == (game == "MineWithExpert")
-    assert verdict.notes[-1].startswith("Try: pz-agents train")
 
 
 def simulate(stream, tasks, *, gain=0.0):
@@ -496,31 +428,28 @@ def test_a_users_tasks_differ_by_their_instruction_and_old_records_still_match()
     assert count_trained({old}, [red, blue]) == (2, 2)
 
 
-def test_a_moved_game_keeps_its_start_and_the_command_names_the_new_folder(tmp_path):
-    old = {"/old/game.py:Game": wins(2)}
-    stored = {"step": 3, "before": old, "random": old, "after": {"/new/game.py:Game": wins(30)}}
-    verdict = build_verdict(stored | {"command": ["go", "{run}"]}, tmp_path / "my run")
+def test_a_moved_game_keeps_its_start():
+    old, new = {"/old/game.py:Game": wins(2)}, "/new/game.py:Game"
+    stored = {"step": 3, "before": old, "random": old, "after": {new: wins(30)}}
+    assert build_verdict(stored | {"tasks": {new: []}, "trained_tasks": {new: 0}}).learned
+
+
+def test_old_verdict_opens_without_tasks_and_keeps_its_command_as_a_note(tmp_path):
+    players = {"before": {LINE: wins(2)}, "random": {LINE: wins(2)}, "after": {LINE: wins(30)}}
+    advice = {"notes": ["It was still rising."], "command": ["train", "--out", "{run}-2"]}
+    stored = {"format_version": 4, "step": 3, **players, **advice}
+    (tmp_path / "verdict.json").write_text(json.dumps(stored))
+    verdict = read_verdict(tmp_path)
     assert verdict.learned
-    assert shlex.split(verdict.notes[-1]) == ["Try:", "go", str(tmp_path / "my run")]
+    assert verdict.notes == ("It was still rising.", "Try: train --out RUN-2")
 
 
 @pytest.mark.parametrize("given", [{"preset": "auto"}, {"algorithm": "grpo", **LANGUAGE}])
-def test_a_run_that_its_turn_limit_cuts_says_so_and_its_command_works(tmp_path, given):
+def test_a_run_that_its_turn_limit_cuts_says_so(tmp_path, given):
     values = {"env": "pz/Sokoban-v0", "env_kwargs": {"size": 6, "boxes": 2}, "verdict_episodes": 8}
     settings = settings_of(values | SMALL | {"steps": 1, "max_turns": 1} | given)
-    *notes, command = train(settings, tmp_path / "run").verdict.notes
+    notes = train(settings, tmp_path / "run").verdict.notes
     assert any("max_turns=1" in note and "8 episodes" in note for note in notes)
-    result = CliRunner().invoke(app, [*shlex.split(command)[2:], "--print-config"])
-    assert json.loads(result.stdout) | {"max_turns": 1} == settings.resolved()
-    assert json.loads(result.stdout)["max_turns"] == 2
-
-
-def test_a_game_without_a_list_is_not_advised_to_choose_from_one():
-    def advise(env):
-        return Advice(settings_of({"env": env, "steps": 1})).for_invalid_actions()
-
-    assert "choose=true" in advise(LINE)
-    assert advise("pz/Countdown-v0").startswith("Teach the replies' format")
 
 
 def test_an_outage_before_training_is_no_gain():

@@ -2,15 +2,11 @@
 
 import numpy as np
 import pytest
-from scipy import stats
 
 from pz_agents.experience.trainer import LearnTrainer
 from pz_agents.training.run import settings_of, train
-from pz_agents.training.verdict import Verdict, compare
-from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.causes import find_cause
+from pz_agents.training.verdict import compare
 from pz_agents.training.verdict.samples import paired_sign
-from pz_agents.training.verdict.trend import pool_thirds
 from tests.support.learning_agents import AGENTS
 
 LINE = "pz/NumberLine-v0"
@@ -24,14 +20,6 @@ def columns(success):
 
 def wins(count, of):
     return columns(np.arange(of) < count)
-
-
-def advise(*players):
-    settings = settings_of({"env": LINE, "algorithm": "unizero"})
-    lines = [{"reward": 0.5, "reward_std": 0.5}] * 12
-    return find_cause(
-        Verdict(12, (compare(LINE, *players),)), settings, Advice(settings), lines, []
-    )
 
 
 @pytest.fixture(scope="module")
@@ -85,34 +73,6 @@ def test_small_sample_names_enough_episodes():
 def test_repeated_tasks_need_no_more_episodes():
     before = columns([0, 0, 0, 1, 1, 1, 1, 1] * 4)
     assert not compare(LINE, before, wins(32, 32), {}, list("abcdefgh") * 4).episodes_needed
-
-
-@pytest.mark.parametrize(("before", "is_new_run"), [(11, True), (0, False)])
-def test_only_a_new_run_measures_the_start_again(before, is_new_run):
-    command = advise(wins(before, 16), wins(16, 16), wins(12, 16)).command
-    assert "verdict_episodes=40" in command
-    assert ("--config" in command) == is_new_run
-
-
-def test_only_a_losing_player_is_advised_another_run():
-    assert advise(wins(0, 99), wins(99, 99), wins(99, 99)) is None
-    assert advise(*[wins(9, 99)] * 3).command[-2:] == ["--preset", "recommended"]
-
-
-@pytest.mark.parametrize("slope", [0.0, 0.3])
-def test_trend_is_welchs_test_over_episodes(slope):
-    rewards = np.random.default_rng(0).normal(size=(6, 16)) + slope * np.arange(6)[:, None]
-    lines = [{"reward": float(step.mean()), "reward_std": float(step.std())} for step in rewards]
-    first, _, last = pool_thirds(lines, settings_of({"env": LINE, "algorithm": "learn"}))
-    assert last == pytest.approx((rewards[4:].mean(), rewards[4:].std(ddof=1), 32))
-    p = stats.ttest_ind(rewards[4:], rewards[:2], axis=None, equal_var=False).pvalue
-    assert last.exceeds(first) == (p < 0.05) == (slope > 0)
-
-
-def test_trend_of_priorzero_ppo_counts_its_episodes():
-    sizes = {"episodes_per_step": 2, "turns_per_step": 0, "groups_per_step": 64}
-    settings = settings_of({"env": LINE, "algorithm": "priorzero-ppo", **sizes})
-    assert pool_thirds([{"reward": 0.0, "reward_std": 1.0}] * 3, settings)[0].samples == 2
 
 
 @pytest.mark.slow

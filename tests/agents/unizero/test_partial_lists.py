@@ -35,7 +35,6 @@ def test_a_run_counts_the_lists_that_took_too_long_also_after_a_resume(tmp_path,
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]
     assert (last["partial_lists"], last["evaluator_step/partial_lists"]) == (8, 4)
     verdict = json.loads((tmp_path / "verdict.json").read_text())
-    assert verdict["lists_commands"]
     assert "In 4 turns of the trained player, the list" in " ".join(verdict["notes"])
 
 
