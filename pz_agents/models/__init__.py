@@ -23,7 +23,6 @@ from pz_agents.models._recipes import PREFIX as _RECIPE
 from pz_agents.models._recipes import find_recipe_model as find_recipe_model
 from pz_agents.models._specs import KINDS as KINDS
 from pz_agents.models._specs import NAMED as NAMED
-from pz_agents.models._specs import Kind as Kind
 from pz_agents.models._specs import find_folder
 from pz_agents.models._specs import is_hub_id as is_hub_id
 from pz_agents.models._specs import is_named as is_named

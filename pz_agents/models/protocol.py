@@ -17,8 +17,7 @@ import numpy as np
 from pz_agents.errors import ContextError, ModelError
 from pz_agents.models._choices import Choices, allowed_along
 from pz_agents.models.chat.message import Message as Message
-from pz_agents.models.chat.message import ParsedReply, Tools
-from pz_agents.models.chat.message import ToolCall as ToolCall
+from pz_agents.models.chat.message import ParsedReply, ToolCall, Tools
 from pz_agents.models.grammar import Grammar, check_grammar
 from pz_agents.models.stop_texts import StopRule
 from pz_agents.types import Finish, Ids, LogProbs, Sample

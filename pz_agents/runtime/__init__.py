@@ -12,10 +12,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pz_agents.runtime._interface import CALL_SECONDS as CALL_SECONDS
 from pz_agents.runtime._interface import Call, Event, Handle, Resources, Runtime
 from pz_agents.runtime._interface import Remote as Remote
-from pz_agents.runtime._interface import Served as Served
 from pz_envs.errors import ConfigError, LostError
 
 __all__ = [

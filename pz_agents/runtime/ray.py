@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import logging
 import os
 import signal
 import socket
@@ -71,8 +70,6 @@ _ADVICE = (
     "Start a cluster (ray start --head), name one (RAY_ADDRESS, or ray:HOST:PORT), or use the "
     "runtime `ray`, which starts a Ray of its own"
 )
-
-_logger = logging.getLogger(__name__)
 
 
 class Actor:

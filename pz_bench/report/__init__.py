@@ -13,7 +13,9 @@ from pathlib import Path
 from pz_bench import store
 from pz_bench.report import _check
 from pz_bench.report.content import headline
-from pz_bench.report.leaderboard import Leaderboard, build, read_training
+from pz_bench.report.content.board import Leaderboard
+from pz_bench.report.content.curves import read_training
+from pz_bench.report.leaderboard import build
 from pz_bench.report.prose.lists import listed
 from pz_bench.report.render import episodes
 from pz_bench.report.render.data_files import as_csv, as_json

@@ -25,30 +25,23 @@ from pz_bench.report.content import cell_warnings, games, means, pairs, ranking
 from pz_bench.report.content.answer import add_answer
 from pz_bench.report.content.board import (
     THRESHOLDS,
-    Curve,
     Environment,
     FamilyMean,
     Leaderboard,
     Line,
-    Macro,
     Origin,
-    Published,
     Remark,
     Row,
 )
 from pz_bench.report.content.curves import (
-    MOST_POINTS,
     Training,
     add_training_totals,
-    average_curves,
     held_out_curve,
     learning_curve,
-    read_training,
 )
 from pz_bench.report.content.names import (
     choose_fullest,
     choosing_environments,
-    column_name,
     column_namer,
     find_rows,
     group_cells,
@@ -69,9 +62,7 @@ from pz_bench.report.content.namesakes import tell_apart, with_folders
 from pz_bench.report.content.parts import add_display_names, add_layout
 from pz_bench.report.content.published import (
     column_figures,
-    published_figures,
     published_methods,
-    read_sources,
 )
 from pz_bench.report.content.replication import replicate
 from pz_bench.report.content.short_names import shorten_rows
@@ -85,29 +76,6 @@ from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
 from pz_envs import catalog
 from pz_envs._version import version_key
-
-__all__ = [
-    "MOST_POINTS",
-    "THRESHOLDS",
-    "Curve",
-    "Environment",
-    "FamilyMean",
-    "Leaderboard",
-    "Macro",
-    "Published",
-    "Row",
-    "average_curves",
-    "build",
-    "choose_fullest",
-    "column_name",
-    "group_cells",
-    "label_rows",
-    "published_figures",
-    "read_sources",
-    "read_training",
-    "settings_text",
-    "short_name",
-]
 
 
 def build(

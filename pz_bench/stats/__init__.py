@@ -10,15 +10,12 @@ from pz_bench.stats.aggregates import Aggregate as Aggregate
 from pz_bench.stats.aggregates import Standing as Standing
 from pz_bench.stats.aggregates import aggregate as aggregate
 from pz_bench.stats.aggregates import interquartile_mean as interquartile_mean
-from pz_bench.stats.aggregates import macro_replicates as macro_replicates
 from pz_bench.stats.aggregates import pass_at as pass_at
 from pz_bench.stats.aggregates import performance_profile as performance_profile
-from pz_bench.stats.aggregates import standings as standings
 from pz_bench.stats.arrays import LEVEL as LEVEL
 from pz_bench.stats.arrays import RESAMPLES as RESAMPLES
 from pz_bench.stats.arrays import Floats as Floats
 from pz_bench.stats.arrays import stack as stack
-from pz_bench.stats.differences import POWER as POWER
 from pz_bench.stats.differences import Difference as Difference
 from pz_bench.stats.differences import Pair as Pair
 from pz_bench.stats.differences import detectable_difference as detectable_difference
@@ -27,7 +24,6 @@ from pz_bench.stats.differences import paired_difference as paired_difference
 from pz_bench.stats.differences import probability_of_improvement as probability_of_improvement
 from pz_bench.stats.differences import sign_flip_p as sign_flip_p
 from pz_bench.stats.differences import weighted_difference as weighted_difference
-from pz_bench.stats.intervals import Counts as Counts
 from pz_bench.stats.intervals import Interval as Interval
 from pz_bench.stats.intervals import bootstrap_interval as bootstrap_interval
 from pz_bench.stats.intervals import bootstrap_means as bootstrap_means

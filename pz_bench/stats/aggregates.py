@@ -6,15 +6,15 @@ precipice") and equal those of the rliable package on the same inputs.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import NamedTuple
 
 import numpy as np
 import scipy  # imports each of its parts when it is first used
 from numpy.typing import ArrayLike
 
-from pz_bench.stats.arrays import LEVEL, RESAMPLES, Floats
-from pz_bench.stats.intervals import percentile_interval, stretched_means
+from pz_bench.stats.arrays import Floats
+from pz_bench.stats.intervals import percentile_interval
 from pz_envs.seeding import generator
 
 ENOUGH_SEEDS = 5
@@ -43,27 +43,6 @@ class Aggregate(NamedTuple):
     provisional: bool
 
 
-def macro_replicates(
-    families: Mapping[str, Mapping[str, ArrayLike]], resamples: int = RESAMPLES
-) -> Floats:
-    """Return [resamples] stretched replicates of the mean over families of each family's mean.
-
-    A family with 57 games counts as much as one with a single environment. Families and
-    environments are the suite and are not resampled; seeds and instances are, independently in
-    each environment, on the stream named by it. Rows with as many seeds and the same instances
-    share their draws, so that replicate *b* of one can be compared with replicate *b* of another.
-    """
-    replicates = [
-        np.mean(
-            [stretched_means(values, name, resamples) for name, values in environments.items()],
-            axis=0,
-        )
-        for environments in families.values()
-    ]
-    total: Floats = np.mean(replicates, axis=0)
-    return total
-
-
 def pass_at(outcomes: ArrayLike, k: int) -> float:
     """Return unbiased pass@k: the chance that one of k samples of an instance succeeds.
 
@@ -83,37 +62,6 @@ def pass_at(outcomes: ArrayLike, k: int) -> float:
         raise ValueError(f"pass@k of {n} samples needs k from 1 to {n}, got {k}")
     missed = n - values.sum(axis=0)
     return float(np.mean(1 - scipy.special.binom(missed, k) / scipy.special.binom(n, k)))
-
-
-def standings(replicates: Sequence[Floats]) -> list[Standing]:
-    """Return the standing of each row from its bootstrap replicates, best mean first.
-
-    Args:
-        replicates: [rows] of [B] replicates of each row's mean, made on shared draws, so that
-            replicate b of all rows saw the same instances.
-    """
-    values = np.stack(replicates)
-    # Rank of row r in replicate b: 1 + rows strictly better; ties share the better rank.
-    ranks = 1 + (values[None, :, :] > values[:, None, :] + 1e-12).sum(axis=1)
-    lows = np.percentile(ranks, 50 * (1 - LEVEL), axis=1, method="lower")
-    highs = np.percentile(ranks, 50 * (1 + LEVEL), axis=1, method="higher")
-    groups = _groups(values)
-    return [
-        Standing(int(low), int(high), group)
-        for low, high, group in zip(lows, highs, groups, strict=True)
-    ]
-
-
-def _groups(values: Floats) -> list[int]:
-    """Return tie groups: a row opens a new one when its leader is better beyond the interval."""
-    groups: list[int] = []
-    leader = 0
-    for row in range(len(values)):
-        apart = percentile_interval(values[leader] - values[row]).low > 0
-        if apart:
-            leader = row
-        groups.append(1 if row == 0 else groups[-1] + int(apart))
-    return groups
 
 
 def interquartile_mean(scores: ArrayLike) -> float:

@@ -25,9 +25,7 @@ from pz_agents.training.run_notes import read_rollouts
 from pz_bench import store
 from pz_bench.store import CellResult, EpisodeRecord, commands_of, prompts_of
 from pz_bench.view import failures, page
-from pz_bench.view.failures import outcome as outcome
-from pz_bench.view.page import Group, TurnView
-from pz_bench.view.page import read_reply as read_reply
+from pz_bench.view.page import Group, TurnView, read_reply
 from pz_bench.view.requests import describe_requests
 from pz_bench.view.thinking import Thinking
 from pz_envs._terminal import printable
@@ -223,7 +221,7 @@ def training_rollouts(group: Group, *, full: bool = False) -> RenderableType:
     parts: list[RenderableType] = [_text(f"Training of {group.cells[0].title}", "bold")]
     if not group.rollouts:
         reason = (
-            "No rollouts. Only language models' trainings keep any; earlier releases kept none. "
+            "No rollouts. Only language models' trainings keep any. "
             "A packed store has those of each row's first seed."
         )
         return Stack(*parts, Text(reason))
@@ -294,12 +292,6 @@ def side_by_side(left: CellResult, right: CellResult, *, full: bool = False) -> 
     table = Table.grid(Column(ratio=1), Column(ratio=1), expand=True, padding=(0, 1))
     table.add_row(turn_by_turn(left, full=full), turn_by_turn(right, full=full))
     return table
-
-
-def to_html(shown: Sequence[CellResult]) -> str:
-    """Return the page of these cells' episodes; see ``view_page.to_html``."""
-    groups = [Group(cell.spec.player, cell.spec.env, (cell,), cell.episodes) for cell in shown]
-    return page.to_html(groups)
 
 
 def _step(
@@ -396,8 +388,3 @@ def _heat(pieces: Sequence[str], log_probs: Sequence[float | None]) -> Text:
         surprise = 0.0 if log_prob is None else min(1.0, log_prob / _COLD)
         text.append(printable(piece.replace("\n", "⏎")), style=f"on rgb({int(200 * surprise)},0,0)")
     return text
-
-
-def to_json(cell: CellResult) -> str:
-    """Return the cell's spec and its episodes as JSON; see ``view_page.to_json``."""
-    return page.to_json(cell)

@@ -47,8 +47,8 @@ _EXACT = Grader(exact=True)
 _RIGHT, _WRONG = Verdict(True, "text"), Verdict(False, "text")
 
 
-def is_right_answer(gold: object, answer: str, question: str = "") -> bool:
-    """Return whether ``answer`` is right. Never raises on any text; any thread may call it.
+def grade_answer(gold: object, answer: str, question: str = "") -> Verdict:
+    """Return the verdict on ``answer``. Never raises on any text; any thread may call it.
 
     Args:
         gold: the value in the file, as it was read. None, NaN and empty text match nothing.
@@ -58,11 +58,6 @@ def is_right_answer(gold: object, answer: str, question: str = "") -> bool:
     Raises:
         InfraError: a formula needs math-verify, and no child process can be started.
     """
-    return grade_answer(gold, answer, question).right
-
-
-def grade_answer(gold: object, answer: str, question: str = "") -> Verdict:
-    """Return the verdict behind ``is_right_answer``, which has the same arguments."""
     final = final_answer(gold)
     if final and isinstance(gold, str) and gold.strip() == answer.strip():
         return _RIGHT

@@ -10,10 +10,17 @@ import pytest
 
 from pz_agents.algorithms import ALGORITHMS
 from pz_bench import report
-from pz_bench.report import leaderboard, plots
+from pz_bench.report import plots
 from pz_bench.report.content import tables
-from pz_bench.report.content.curves import average_curves, held_out_curve, running_curve
+from pz_bench.report.content.curves import (
+    MOST_POINTS,
+    average_curves,
+    held_out_curve,
+    read_training,
+    running_curve,
+)
 from pz_bench.report.plots import canvas, curves
+from pz_bench.report.plots.curves import sheet_panels, trained_environments
 from pz_bench.report.prose import protocol
 from pz_bench.report.prose.lists import shorten_lists
 from pz_envs.errors import DataError
@@ -23,6 +30,10 @@ COUNTDOWN, ZORK, DETECTIVE = "pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0"
 
 def row_of(board, label):
     return next(row for row in board.rows if row.label == label)
+
+
+def training_panels(board):
+    return sheet_panels(board, trained_environments(board))
 
 
 def many(make_cell, rows):
@@ -35,10 +46,10 @@ def many(make_cell, rows):
 
 def test_plots_draw_the_best_rows_and_the_tables_all(make_cell):
     board = report.build(many(make_cell, 20), "suite")
-    panel = plots.score_panel(board, None)
-    assert "agent19.py:play" in panel.alt
-    assert "agent3.py:play" not in panel.alt
-    assert "the best 12 of 20" in panel.svg
+    svg = plots.files(board)["suite-scores.svg"].decode()
+    assert "agent19.py:play" in svg
+    assert "agent3.py:play" not in svg
+    assert "the best 12 of 20" in svg
     assert len(tables.headline(board).rows) == 20
 
 
@@ -71,7 +82,7 @@ def training(folder, rewards):
     ):
         text = "".join(json.dumps({"step": n, **line}) + "\n" for n, line in enumerate(lines, 1))
         (folder / "train" / f"{name}.jsonl").write_text(text + '{"step": 9', "utf-8")  # torn
-    return leaderboard.read_training(folder)
+    return read_training(folder)
 
 
 def test_learning_curves_are_means_over_seeds_by_steps_tokens_and_hours(make_cell, tmp_path):
@@ -87,7 +98,7 @@ def test_learning_curves_are_means_over_seeds_by_steps_tokens_and_hours(make_cel
     (curve,) = board.curves
     assert (curve.measure, curve.seeds, curve.values) == ("success", 2, (0.0, 0.25))
     assert (curve.steps, curve.tokens, curve.hours) == ((1, 2), (10, 20), (0.01, 0.02))
-    assert len(plots.training_panels(board)) == 1
+    assert len(training_panels(board)) == 1
     assert (curve.low, curve.high) == ((0.0, 0.0), (0.0, 0.5))
     assert "suite-training.svg" in plots.files(board)
     assert plots.files(board) == plots.files(report.build(made[::-1], "suite", training=steps))
@@ -100,7 +111,7 @@ def test_a_curve_is_of_training_episodes_and_its_percent_go_to_100(make_cell):
     steps[1]["eval_success"] = 0.5
     board = report.build([cell], "suite", training={cell.id: steps})
     assert (board.curves[0].evaluations, board.curves[0].start) == (((2, 0.5),), 0.1)
-    svg = plots.training_panels(board)[0].svg
+    svg = training_panels(board)[0].svg
     assert all(text in svg for text in ("(turn limit 1)", "tiny at the start", ">100<"))
 
 
@@ -118,7 +129,7 @@ def test_methods_share_an_axis_of_episodes(make_cell):
     board = report.build(made, "suite", training=steps)
     episodes = {curve.row: curve.episodes for curve in board.curves}
     assert episodes == {"grpo": (12, 32), "dapo": (20, 50), "unizero": (7, 19)}
-    assert "training episodes" in plots.training_panels(board)[0].svg
+    assert "training episodes" in training_panels(board)[0].svg
 
 
 @pytest.mark.parametrize(("temperature", "turns", "start"), [(0, 9, 0.5), (0, 3, 0), (1, 9, None)])
@@ -157,8 +168,8 @@ def test_bars_are_sorted_by_the_environment_s_own_scores(make_cell):
         for env, value in zip((DETECTIVE, ZORK), row, strict=True)
     ]
     board = report.build(made, "suite")
-    alt = plots.score_panel(board, board.environments[1]).alt
-    assert alt.index("b.py:B") < alt.index("expert") < alt.index("a.py:A")
+    bars = plots._bars(board, board.environments[1])
+    assert [bar.label for bar in bars] == ["b.py:B", "expert", "a.py:A"]
 
 
 def test_the_experts_success_is_not_drawn_as_the_models(make_cell):
@@ -169,9 +180,9 @@ def test_the_experts_success_is_not_drawn_as_the_models(make_cell):
     steps = [{"step": n, "success": 1.0, "loss": math.log(4 / n)} for n in (1, 2)]
     board = report.build([sft], "suite", training={sft.id: steps})
     assert [(c.measure, c.values) for c in board.curves] == [("imitation", (0.25, 0.5))]
-    assert "expert's token" in plots.training_panels(board)[0].alt
+    assert "expert's token" in training_panels(board)[0].alt
     both = report.build([sft, grpo], "suite", training={sft.id: steps, grpo.id: steps})
-    assert "sft" not in plots.training_panels(both)[0].alt
+    assert "sft" not in training_panels(both)[0].alt
 
 
 def test_the_table_of_algorithms_says_which_curves_are_of_imitation(make_cell, monkeypatch):
@@ -183,8 +194,8 @@ def test_the_table_of_algorithms_says_which_curves_are_of_imitation(make_cell, m
 
 def test_a_long_training_is_averaged_over_equal_runs_of_steps():
     steps = [{"step": n, "reward": float(n % 2)} for n in range(1, 2401)]
-    found = leaderboard.average_curves("grpo", ZORK, "score_norm", [steps])
-    assert (found.measure, len(found.values)) == ("reward", leaderboard.MOST_POINTS)
+    found = average_curves("grpo", ZORK, "score_norm", [steps])
+    assert (found.measure, len(found.values)) == ("reward", MOST_POINTS)
     assert set(found.values) == {0.5}
     assert found.tokens == found.hours == ()
 
@@ -193,7 +204,7 @@ def test_a_broken_line_of_metrics_names_its_file(tmp_path):
     (tmp_path / "train").mkdir()
     (tmp_path / "train" / "metrics.jsonl").write_text('{"step": 1}\n{"st\n{"step": 3}\n')
     with pytest.raises(DataError, match=r"metrics.jsonl: line 2 is broken"):
-        leaderboard.read_training(tmp_path)
+        read_training(tmp_path)
 
 
 def test_a_step_that_plays_no_episode_keeps_the_last_result():

@@ -10,9 +10,9 @@ import scipy.stats
 from pz_bench import report
 from pz_bench.cell import CellSpec, Tasks
 from pz_bench.layout import TableLayout
-from pz_bench.report import plots
 from pz_bench.report.content import game_tables
 from pz_bench.report.content.headline import headline
+from pz_bench.report.plots.curves import sheet_panels, trained_environments
 from pz_bench.report.prose import findings
 from pz_envs import catalog
 
@@ -156,7 +156,7 @@ def test_curves_show_evaluations_by_environment_steps_and_end_with_the_tables_sc
     assert curve.env_steps == (200, 300, 400, 420)
     assert (curve.low, curve.high) == ((50, 100, 200, 200), (80, 180, 280, 300))
     assert curve.values[-1] == board.rows[0].scores[0].score == 250
-    assert "environment steps" in plots.training_panels(board)[0].svg
+    assert "environment steps" in sheet_panels(board, trained_environments(board))[0].svg
 
 
 def test_published_scores_stand_only_beside_games_with_a_fixed_seed(play, board):

@@ -1,4 +1,4 @@
-"""Corrections, ranks and aggregates against rliable, scipy and simulated truths."""
+"""Corrections and aggregates against rliable, scipy and simulated truths."""
 
 from __future__ import annotations
 
@@ -94,45 +94,3 @@ def test_a_detectable_difference_is_found_four_times_in_five():
     samples = random.normal(true, spread, (4_000, instances))
     p_values = scipy_stats.ttest_1samp(samples, 0.0, axis=1).pvalue
     assert np.mean(p_values < 0.05) == pytest.approx(0.8, abs=0.03)
-
-
-def replicates(*means, spread=0.01):
-    random = np.random.default_rng(5)
-    return [mean + spread * random.standard_normal(2_000) for mean in means]
-
-
-def test_rows_far_apart_have_sure_ranks_and_own_groups():
-    found = stats.standings(replicates(0.9, 0.5, 0.1))
-    assert found == [(1, 1, 1), (2, 2, 2), (3, 3, 3)]
-
-
-def test_rows_that_cannot_be_told_apart_share_a_group_and_an_interval():
-    found = stats.standings(replicates(0.500, 0.499, 0.1))
-    assert [each.group for each in found] == [1, 1, 2]
-    assert found[0][:2] == found[1][:2] == (1, 2)
-
-
-def test_a_chain_of_small_steps_does_not_stretch_a_group():
-    # each is within reach of the one above, the third is not within reach of the first
-    found = stats.standings(replicates(0.50, 0.48, 0.45, spread=0.012))
-    assert [each.group for each in found] == [1, 1, 2]
-
-
-def test_rank_intervals_hold_the_true_rank_about_as_often_as_they_say():
-    random = np.random.default_rng(6)
-    truths, hits, rows = np.array([0.6, 0.5, 0.4]), 0, 3
-    repeats = 60
-    for repeat in range(repeats):
-        hard = random.normal(0, 0.2, 40)
-        replicated = []
-        means = []
-        for truth in truths:
-            values = np.clip(truth + hard + random.normal(0, 0.3, (3, 40)), 0, 1)
-            means.append(values.mean())
-            replicated.append(stats.bootstrap_means(values, f"rank {repeat}", 300))
-        order = np.argsort(means)[::-1]
-        found = stats.standings([replicated[row] for row in order])
-        hits += sum(
-            each.low <= 1 + int(row) <= each.high for each, row in zip(found, order, strict=True)
-        )
-    assert hits / (repeats * rows) > 0.9

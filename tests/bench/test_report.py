@@ -18,8 +18,9 @@ from rich.console import Console
 
 from pz_bench import report, texttable
 from pz_bench.layout import PublishedRow, TableLayout
-from pz_bench.report import leaderboard, plots
+from pz_bench.report import plots
 from pz_bench.report.content import tables
+from pz_bench.report.content.names import column_name, settings_text
 from pz_envs.errors import ConfigError
 
 COUNTDOWN, ZORK, DETECTIVE = "pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0"
@@ -96,7 +97,7 @@ def test_which_commands_a_player_is_shown_makes_no_column_of_its_own(make_cell):
     spec = listed.spec.model_copy(update={"env_kwargs": {"admissible_mode": "fast"}})
     other = listed.spec.model_copy(update={"env_kwargs": {"story": "mine.z5"}})
     cells = (plain, replace(listed, spec=spec), replace(listed, spec=other))
-    names = [leaderboard.column_name(cell) for cell in cells]
+    names = [column_name(cell) for cell in cells]
     assert names[0] == names[1] == ZORK != names[2]
 
 
@@ -444,7 +445,7 @@ def test_a_game_beside_other_environments_is_in_points_and_each_column_names_its
     table = tables.headline(board)
     assert [head.note for head in table.headers[2:]] == ["% solved", "points of 360", ""]
     assert table.rows[2][3].text == "360.0"
-    assert "Detective: points of 360" in plots.score_panel(board, board.environments[1]).svg
+    assert "Detective: points of 360" in plots.files(board)["small-scores.svg"].decode()
 
 
 def test_missing_optional_figure_removes_its_sentence(cells):
@@ -484,9 +485,7 @@ def test_names_are_neither_markup_nor_formulas_in_the_page_and_its_plots(make_ce
     board = report.build(made, "suite", name)
     page = report.to_html(board)
     assert "img" not in Page(page).counts
-    assert (
-        "play &lt;img src=x&gt; \"' $HOME $" in plots.score_panel(board, board.environments[0]).svg
-    )
+    assert "play &lt;img src=x&gt; \"' $HOME $" in plots.files(board)["suite-scores.svg"].decode()
 
 
 class Page(HTMLParser):
@@ -627,7 +626,7 @@ def test_signs_and_p_values():
 
 
 def test_settings_text_is_ordered_and_plain():
-    text = leaderboard.settings_text({"b": [1, 2], "a": "x", "c": {"z": 1, "y": True}})
+    text = settings_text({"b": [1, 2], "a": "x", "c": {"z": 1, "y": True}})
     assert text == 'a=x, b=[1, 2], c={"y": true, "z": 1}'
 
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from pz_bench import report
-from pz_bench.report import leaderboard, plots
 from pz_bench.report.content import tables
+from pz_bench.report.content.published import published_figures, read_sources
 from pz_envs import catalog
 
 COUNTDOWN, ZORK, DETECTIVE = "pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0"
@@ -41,8 +41,8 @@ def test_every_published_figure_names_an_environment_a_source_and_a_share():
         *(row.id for row in catalog.rows()),
         "pz/ALFWorld-v0 (split=valid_unseen)",
     }
-    found = leaderboard.published_figures(sorted(names))
-    known = {source["key"] for source in leaderboard.read_sources()}
+    found = published_figures(sorted(names))
+    known = {source["key"] for source in read_sources()}
     assert len(found) > 500
     # One model had 102 % of the points in Sherlock.
     assert all(-0.5 <= (each.value or 0) <= 1.02 and each.source in known for each in found)
@@ -51,7 +51,7 @@ def test_every_published_figure_names_an_environment_a_source_and_a_share():
     (webshop,) = (each for each in found if each.system == "Human expert")
     assert (webshop.value, webshop.printed, webshop.success) == (0.821, "82.1 %", 0.596)
     # Another task has other figures.
-    assert not leaderboard.published_figures(["pz/Zork1-v0 (max_steps=5)"])
+    assert not published_figures(["pz/Zork1-v0 (max_steps=5)"])
 
 
 def test_result_files_of_tales_become_a_row(tmp_path):
@@ -62,7 +62,7 @@ def test_result_files_of_tales_become_a_row(tmp_path):
         file.write_text(json.dumps({"status": status, **summary}))
     tool = runpy.run_path(str(Path(__file__).parents[2] / "tools" / "import_tales.py"))
     assert tool["read_runs"](tmp_path) == {ZORK: 15.0}
-    sources = leaderboard.read_sources()
+    sources = read_sources()
     written = ",\n".join(map(tool["write_source"], sources))
     assert f"[\n{written}\n]\n" == tool["SOURCES"].read_text()
 
@@ -126,5 +126,5 @@ def test_families_of_several_environments_have_a_mean_and_bars(make_cell):
     board = report.build(made, "suite")
     (family,) = row_of(board, "a.py:One").families
     assert (family.family, family.mean) == ("jericho", 0.3)
-    assert len(plots.family_panels(board)) == 1
+    assert list(board.averaged_families) == ["jericho"]
     assert "By family" in report.to_html(board)

@@ -173,26 +173,6 @@ def test_a_difference_needs_the_same_complete_instances(right):
         stats.paired_difference(np.ones((2, 4)), right)
 
 
-def test_a_family_of_many_games_counts_once():
-    families = {
-        "countdown": {"a": np.full((2, 4), 0.9)},
-        "jericho": {"b": np.full((2, 3), 0.1), "c": np.full((1, 5), 0.2), "d": np.zeros((2, 2))},
-    }
-    found = stats.macro_replicates(families, 50)
-    assert found == pytest.approx(np.full(50, 0.5))  # (.9 + (.1 + .2 + 0) / 3) / 2
-
-
-def test_macro_interval_adds_the_environments_variances():
-    random = np.random.default_rng(0)
-    values = {name: random.random((1, 40)) for name in "abc"}
-    families = {"x": {"a": values["a"]}, "y": {"b": values["b"], "c": values["c"]}}
-    found = stats.percentile_interval(stats.macro_replicates(families))
-    variance = (
-        values["a"].var() / 40 / 4 + values["b"].var() / 40 / 16 + values["c"].var() / 40 / 16
-    )
-    assert found.high - found.low == pytest.approx(2 * 1.96 * np.sqrt(variance), rel=0.06)
-
-
 def test_stacked_rows_follow_the_instances_not_the_order():
     stacked = stats.stack([{7: 0.7, 2: 0.2}, {2: 0.3, 9: 0.9}])
     np.testing.assert_array_equal(stacked, [[0.2, 0.7, np.nan], [0.3, np.nan, 0.9]])

@@ -89,10 +89,9 @@ def test_the_first_letters_of_a_cell_are_enough(runs):
     assert [episode.episode for episode in shown.episodes] == [1]
 
 
-def test_a_cell_is_found_and_shown_from_python(runs):
+def test_find_keeps_only_failed_episodes(runs):
     cell = view.find(runs, identifier(runs), failed_only=True)
     assert cell.episodes == view.find(runs, f"{identifier(runs)}:1").episodes
-    assert '"row":"random"' in view.to_html([cell])
 
 
 def test_what_succeeded_can_be_left_out(runs):

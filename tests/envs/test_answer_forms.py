@@ -4,7 +4,7 @@ import importlib.util
 
 import pytest
 
-from pz_envs.mathqa._answers import final_answer, is_right_answer
+from pz_envs.mathqa._answers import final_answer, grade_answer
 from pz_envs.mathqa.grading import MAX_ANSWER, Grader, Verdict
 from pz_envs.replies import parse_reply
 
@@ -52,7 +52,7 @@ needs_math_verify = pytest.mark.skipif(
     ],
 )
 def test_a_right_answer_to_an_own_question_is_paid(gold, answer):
-    assert is_right_answer(gold, answer)
+    assert grade_answer(gold, answer).right
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_a_right_answer_to_an_own_question_is_paid(gold, answer):
     ],
 )
 def test_a_wrong_answer_to_an_own_question_is_not_paid(gold, answer):
-    assert not is_right_answer(gold, answer)
+    assert not grade_answer(gold, answer).right
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_a_wrong_answer_to_an_own_question_is_not_paid(gold, answer):
 )
 def test_a_reply_equal_to_the_gold_is_paid(gold):
     assert final_answer(gold).removeprefix("The answer is ") == "36"
-    assert is_right_answer(gold, parse_reply(gold, "answer").command)
+    assert grade_answer(gold, parse_reply(gold, "answer").command).right
 
 
 @needs_math_verify
@@ -143,7 +143,7 @@ def test_a_reply_equal_to_the_gold_is_paid(gold):
     ],
 )
 def test_forms_of_formulas(gold, answer, right):
-    assert is_right_answer(gold, answer, "Give all values, in any order.") is right
+    assert grade_answer(gold, answer, "Give all values, in any order.").right is right
 
 
 @needs_math_verify
@@ -160,7 +160,7 @@ def test_forms_of_formulas(gold, answer, right):
     ],
 )
 def test_a_huge_number_is_refused_and_the_grading_process_lives_on(answer):
-    assert is_right_answer("x+1", "1+x")  # keeps the process between the cases
+    assert grade_answer("x+1", "1+x").right  # keeps the process between the cases
     grader = Grader()
     assert grader.grade("x+1", "1+x").right
     worker = grader._judge._child.worker

@@ -22,7 +22,7 @@ from tiny_story import (
     say_above,
 )
 
-from pz_bench.report.leaderboard import read_sources
+from pz_bench.report.content.published import read_sources
 from pz_envs import datasets
 from pz_envs._formats import CACHE_FORMAT, FORMAT_VERSION
 from pz_envs.jericho import engine

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from pz_envs import make_env
-from pz_envs.mathqa._answers import is_right_answer
+from pz_envs.mathqa._answers import grade_answer
 from pz_envs.mathqa.grading import Grader
 
 GRADER = Grader(exact=True)
@@ -122,9 +122,9 @@ QUESTION = "A tank has 80 liters and 85 more come. Its 2 pumps run for 3 hours. 
     ],
 )
 def test_sentence_may_repeat_the_question(sentence):
-    assert is_right_answer("90", sentence.format(90), QUESTION)
-    assert not is_right_answer("90", sentence.format(91), QUESTION)
-    assert not is_right_answer("3", sentence.format(90), QUESTION)
+    assert grade_answer("90", sentence.format(90), QUESTION).right
+    assert not grade_answer("90", sentence.format(91), QUESTION).right
+    assert not grade_answer("3", sentence.format(90), QUESTION).right
 
 
 @pytest.mark.parametrize(
@@ -139,11 +139,11 @@ def test_sentence_may_repeat_the_question(sentence):
     ],
 )
 def test_hedge_with_the_questions_numbers_is_not_paid(sentence):
-    assert not any(is_right_answer(gold, sentence, QUESTION) for gold in ("2", "3", "80", "90"))
+    assert not any(grade_answer(gold, sentence, QUESTION).right for gold in ("2", "3", "80", "90"))
 
 
 def test_quantity_of_the_question_can_be_the_answer():
-    assert is_right_answer("3", "So it takes 3 hours.", QUESTION)
+    assert grade_answer("3", "So it takes 3 hours.", QUESTION).right
 
 
 @pytest.mark.parametrize(
@@ -166,7 +166,7 @@ def test_quantity_of_the_question_can_be_the_answer():
     ],
 )
 def test_sentence_with_other_kinds_of_answers(gold, sentence, right):
-    assert is_right_answer(gold, sentence) is right
+    assert grade_answer(gold, sentence).right is right
 
 
 @pytest.mark.slow

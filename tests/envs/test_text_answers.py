@@ -6,7 +6,7 @@ import string
 
 import pytest
 
-from pz_envs.mathqa._answers import is_right_answer
+from pz_envs.mathqa._answers import grade_answer
 from pz_envs.mathqa.env import MathEnv
 from pz_envs.mathqa.grading import Grader
 
@@ -130,7 +130,7 @@ def test_the_gold_always_pays_and_a_changed_one_never(tmp_path, seed):
     ],
 )
 def test_a_changed_answer_is_not_paid(gold, answer):
-    assert not is_right_answer(gold, answer, "Sort 2 3 1.")
+    assert not grade_answer(gold, answer, "Sort 2 3 1.").right
 
 
 @pytest.mark.parametrize(
@@ -161,13 +161,13 @@ def test_a_changed_answer_is_not_paid(gold, answer):
     ],
 )
 def test_the_same_answer_in_another_form_is_paid(gold, answer):
-    assert is_right_answer(gold, answer)
+    assert grade_answer(gold, answer).right
 
 
 def test_the_question_can_free_the_order_of_a_list():
-    assert is_right_answer("1, 3", "x = 3 or x = 1", "Solve x^2 - 4x + 3 = 0.")
-    assert is_right_answer("1, 3", "3, 1", "Name the odd digits of 13, in any order.")
-    assert not is_right_answer("1, 3", "3, 1", "Sort 3, 1.")
+    assert grade_answer("1, 3", "x = 3 or x = 1", "Solve x^2 - 4x + 3 = 0.").right
+    assert grade_answer("1, 3", "3, 1", "Name the odd digits of 13, in any order.").right
+    assert not grade_answer("1, 3", "3, 1", "Sort 3, 1.").right
 
 
 @pytest.mark.parametrize(("gold", "answer"), [("1 5 9", "5 5 5"), ("6", "3 1 2"), ("3 1 2", "6")])

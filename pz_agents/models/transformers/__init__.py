@@ -61,9 +61,6 @@ from pz_agents.models.transformers.hidden import read_behind_cache, read_candida
 from pz_agents.models.transformers.prefixes import PrefixCache, reuses_prefixes
 from pz_agents.models.transformers.rounds import sample_in_rounds
 from pz_agents.models.transformers.sampling import RowEnds, SeededChoice
-from pz_agents.models.transformers.sampling import gumbel_noise as gumbel_noise
-from pz_agents.models.transformers.sampling import mask_top_k as mask_top_k
-from pz_agents.models.transformers.sampling import mask_top_p as mask_top_p
 from pz_agents.models.weights.adapters import (
     check_state,
     has_adapter,

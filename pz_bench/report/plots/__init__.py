@@ -2,8 +2,8 @@
 
 Bars are of the macro mean, of families and of environments, sorted; what is not ranked is hatched.
 A profile shows, for each score, the share of runs (seed x environment) above it: Agarwal et al.
-2021. Every plot exists as one figure for files, and as one small figure a panel for HTML. A panel
-shows the references and the best rows; the tables hold all.
+2021. Every plot is one figure for files. HTML draws its own bars, and has a small figure for each
+other panel. A panel shows the references and the best rows; the tables hold all.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from pz_bench.report.plots.curves import (
     name_sheets,
     plot_curves,
     training_figure,
-    training_panels,
 )
 from pz_bench.report.plots.simulations import list_searched_columns, plot_simulations
 from pz_bench.stats import ENOUGH_SEEDS
@@ -40,12 +39,9 @@ from pz_bench.texttable import amount, percent
 __all__ = [
     "cost_panel",
     "evaluation_panels",
-    "family_panels",
     "files",
     "plotted_environments",
     "profile_panel",
-    "score_panel",
-    "training_panels",
 ]
 
 _FORMATS = ("svg", "png", "pdf")
@@ -109,23 +105,6 @@ def _plot_profiles(board: Leaderboard) -> Plot:
     profiles = {row.label: row.profile for row in rows}
     content = _profile_title(rows), profiles, canvas.describe_rows(board, profiles)
     return Plot(partial(_profile_figure, board), content)
-
-
-def score_panel(board: Leaderboard, group: Group) -> Panel | None:
-    """Return bars with intervals on one environment, one family, or of the macro mean for None."""
-    bars = _best(_bars(board, group))
-    if not bars:
-        return None
-    words = ", ".join(f"{bar.label} {bar.text}" for bar in bars)
-    alt = f"{_title(board, group)}: {words}"
-    salt = f"{board.suite} {group} bars"
-    return canvas.panel(salt, alt, _plot_bars(_bars_figure, board, [group]))
-
-
-def family_panels(board: Leaderboard) -> list[Panel]:
-    """Return bars with intervals of each family that has several environments."""
-    panels = (score_panel(board, family) for family in board.averaged_families)
-    return [panel for panel in panels if panel is not None]
 
 
 def cost_panel(board: Leaderboard, environment: Environment) -> Panel | None:

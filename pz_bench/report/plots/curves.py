@@ -119,11 +119,6 @@ def sheet_panels(
     return panels
 
 
-def training_panels(board: Leaderboard) -> list[canvas.Panel]:
-    """Return a panel of learning curves for each environment that has any."""
-    return sheet_panels(board, trained_environments(board))
-
-
 def training_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:
     """Return a figure with a panel for each environment; a crowded one must come alone."""
     if is_crowded(board, environments[0]):

@@ -80,7 +80,7 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
     row = next(row for row in board.rows if row.label == lead.row)
     result = _result(board, row, lead.mean, lead.environments)
     others = [other for other in board.rows if other.label in (row.ties or [lead.against])]
-    tail = _higher_control(board, row, lead) + _doubts(board, [row, *others], lead.environments)
+    tail = _higher_control(board, lead) + _doubts(board, [row, *others], lead.environments)
     if row.ties:
         tied = listed([names[label] for label in (row.label, *row.ties)], "rows")
         shortage = describe_shortage(
@@ -108,7 +108,7 @@ def _margin(board: Leaderboard, gap: Lead | Comparison, names: Sequence[str]) ->
     return text + unit * (not column.returns) + interval + OTHER_CODE_MARK * (not gap.same_code)
 
 
-def _higher_control(board: Leaderboard, row: Row, lead: Lead) -> str:
+def _higher_control(board: Leaderboard, lead: Lead) -> str:
     """Return a clause if a control or random play scores as high as the leader."""
     columns = [column for column in board.environments if column.name in lead.environments]
     higher = [
