@@ -148,7 +148,7 @@ def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str,
         # its prompt, so with them most held-out rows would be rows that were trained on.
         values["datasets"] = [{"join_columns": False, **entry} for entry in values["datasets"]]
     if version <= 6 and any(map(values.get, ("read_room", "frontier", "exploring"))):
-        values["old_rooms"] = True
+        values.setdefault("old_rooms", True)
     if algorithm in ("planner", "priorzero-planner"):
         values["tuning"] = {"drop_partial_credit": False, **values.get("tuning", {})}
     for name, switches in _DELETED_SETTINGS.items():

@@ -1,16 +1,20 @@
 """``pz_agents.train`` does what the command does."""
 
+import inspect
 import json
 import subprocess
 import sys
+from functools import partial
 
 import pytest
+import torch
 from typer.testing import CliRunner
 
 import pz_agents
 from pz_agents.cli import app
 from pz_agents.data.live_rows import list_data_files
 from pz_agents.training.run import settings_of, train
+from pz_envs import _audit_hook
 from pz_envs.errors import ConfigError
 
 pytestmark = pytest.mark.usefixtures("no_plots")
@@ -113,3 +117,16 @@ def test_the_package_loads_its_names_only_when_they_are_used():
     subprocess.run([sys.executable, "-c", program], check=True)
     assert all(getattr(pz_agents, name).__name__ == name for name in pz_agents.__all__)
     assert pz_agents.__version__[0].isdigit()
+
+
+GAME = "pz/NumberLine-v0"
+
+
+def test_train_leaves_the_process_fast(no_plots, request, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    request.addfinalizer(partial(torch.set_num_threads, torch.get_num_threads()))
+    torch.set_num_threads(2)
+    _audit_hook.expect_users_code()
+    train(algorithm="drrn", env=GAME, preset="smoke", steps=1, out="run")
+    assert torch.get_num_threads() == 2
+    assert inspect.isbuiltin(_audit_hook._hook.func)

@@ -14,7 +14,7 @@ from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.runtime import open_runtime
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.settings import TrainSettings
-from pz_agents.tune import check, parse_draw, run_trial, trial_settings, tune
+from pz_agents.tune import _list_node_checks, check, parse_draw, run_trial, trial_settings, tune
 from pz_envs.errors import ConfigError, InfraError
 
 pytestmark = pytest.mark.timeout(300)
@@ -162,3 +162,12 @@ def test_a_search_whose_trials_all_fail_says_what_they_died_of(tmp_path):
         pytest.raises(InfraError, match=r"every trial failed: .*nothing trained in nowhere"),
     ):
         tune(UNIZERO | {"start_from": "nowhere"}, drawn("seed=choice(1, 2)"), tmp_path, trials=1)
+
+
+GAME = "pz/NumberLine-v0"
+
+
+@pytest.mark.parametrize("algorithm", ["unizero", "planner"])
+def test_node_checks_take_further_games_by_id(algorithm):
+    [check] = _list_node_checks({"algorithm": algorithm, "env": GAME, "envs": ["pz/Vault-v0"]}, {})
+    assert {game[0] for game in check.kwargs["games"]} == {GAME, "pz/Vault-v0"}

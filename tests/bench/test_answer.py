@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+import pz_bench
 from pz_bench import report, store
 from pz_bench.report.prose import footnotes
 
@@ -58,3 +59,17 @@ def test_a_store_keeps_question_and_answer(tmp_path):
     suite = store.Suite("s", question="Why?", answer="{a @ b}")
     store.write_suite(tmp_path, suite)
     assert store.read_suite(tmp_path, "s") == suite
+
+
+@pytest.mark.slow
+def test_page_finds_other_data_by_its_name(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "math").mkdir()
+    (tmp_path / "math/aime25.jsonl").write_text('{"problem": "1 + 1?", "answer": "2"}\n')
+    monkeypatch.setenv("PZ_DATA", str(tmp_path))
+    rows = [{"algorithms": ["expert"], "environments": ["pz/AIME25-v0"], "episodes": 1}]
+    page = {"question": "How many?", "answer": "{expert @ AIME25} %."}
+    tables = [{"title": "Math", "columns": ["AIME25"]}]
+    board = pz_bench.run({"name": "m", "rows": rows, "tables": tables, **page}, jobs=1).board
+    assert board.answer.startswith("100.0 %. AIME25: Not recognised")
+    assert len(board.parts) == 1

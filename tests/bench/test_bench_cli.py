@@ -9,6 +9,7 @@ import pytest
 
 from pz_bench import cli, store
 from pz_bench.cli import main, name_the_matrix
+from pz_bench.matrix.selection import _split_models
 from pz_envs._version import VERSION
 
 AGENT = """
@@ -308,3 +309,7 @@ def test_help_imports_neither_the_matrix_nor_torch():
         "assert not heavy & set(sys.modules), heavy & set(sys.modules)\n"
     )
     subprocess.run([sys.executable, "-c", code], check=True, stdout=subprocess.PIPE)
+
+
+def test_a_bare_name_after_a_models_options_is_another_model():
+    assert _split_models("mini?dtype=float32,gpt2") == ["mini?dtype=float32", "gpt2"]

@@ -7,8 +7,9 @@ import shutil
 import pytest
 
 from pz_bench import store
+from pz_bench.cell import CellSpec
 from pz_bench.cli import main
-from pz_bench.store.merge import merge
+from pz_bench.store.merge import _unite_suites, merge
 from pz_envs.errors import ConfigError, DataError
 
 
@@ -123,3 +124,11 @@ def test_a_fresh_cell_is_measured_again_from_nothing(two, capsys):
     words = ["run", "-a", "random", "-e", "pz/Countdown-v0", "--fresh", "0123", "--runs", str(one)]
     assert main(words) == 2
     assert "0123" in capsys.readouterr().err
+
+
+def test_merged_row_stays_a_control():
+    spec = CellSpec(algorithm="random", env="pz/NumberLine-v0")
+    cells = tuple(store.SuiteCell(label, spec, row_label=label) for label in "abc")
+    old = store.Suite("table", cells=cells[:2], controls=("a",))
+    new = store.Suite("table", cells=cells, controls=("a", "b", "c"))
+    assert _unite_suites(old, new).controls == ("a", "c")

@@ -9,7 +9,7 @@ import pz_bench
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.report.content.names import column_namer, label_rows
-from pz_bench.report.content.namesakes import tell_apart
+from pz_bench.report.content.namesakes import tell_apart, with_folders
 
 GAME = """
 from pz_envs.textenv import Outcome, TextEnv
@@ -119,3 +119,23 @@ def test_a_cell_added_by_hand_replaces_its_namesake_only_if_that_file_is_gone(tm
     assert [c.id for c in store.merge_suite(suite("a"), suite("b")).cells] == ["b"]
     write(tmp_path / "a" / "bot.py", "")
     assert [c.id for c in store.merge_suite(suite("a"), suite("b")).cells] == ["a", "b"]
+
+
+LINE, BOXES = "pz/NumberLine-v0", "pz/Sokoban-v0"
+
+
+def test_only_objects_and_recipes_of_one_name_are_shown_with_their_folders():
+    names = [
+        f"/p/code/{digit * 16}/exp.py:{name}" for digit, name in zip("abc", "fgg", strict=True)
+    ]
+    models = [f"recipe:/p/{folder}/recipe.yaml" for folder in ("wide", "deep", "deep")]
+    cells = tell_apart(
+        [
+            store.CellResult(CellSpec(algorithm=name, env=LINE, model=model))
+            for name, model in zip(names, models, strict=True)
+        ]
+    )
+    rows = [with_folders(cell, cell.spec.player, cell.spec.algorithm) for cell in cells]
+    assert rows == ["exp.py:f", "bbbbbb/exp.py:g", "cccccc/exp.py:g"]
+    shown = [with_folders(cell, "recipe:recipe.yaml", cell.spec.model) for cell in cells[:2]]
+    assert shown == ["recipe:wide/recipe.yaml", "recipe:deep/recipe.yaml"]

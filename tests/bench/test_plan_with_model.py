@@ -97,3 +97,12 @@ def test_missing_price_is_not_zero_dollars(capsys, tmp_path, algorithm):
 def test_refused_cells_are_not_summed(capsys, tmp_path):
     alone, both = (plan(capsys, tmp_path, "-a", a, "--json") for a in ("zeroshot", "zeroshot,grpo"))
     assert json.loads(both)["left"] == json.loads(alone)["left"]
+
+
+GAME = "pz/NumberLine-v0"
+
+
+def test_plan_takes_a_planner_with_a_served_prior(capsys, tmp_path):
+    words = ("--json", "-a", "priorzero-planner", "--price", "openai:*=1,1")
+    [cell] = json.loads(plan(capsys, tmp_path, *words))["cells"]
+    assert cell["usd"] > 0

@@ -18,7 +18,7 @@ from pz_bench.layout import TableLayout
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.additions import _make_row
 from pz_bench.matrix.published_table import Column, make_row
-from pz_bench.matrix.selection import Selection
+from pz_bench.matrix.selection import Selection, read_options
 from pz_bench.matrix.suites import update_suite
 from pz_bench.runner import plan
 from pz_bench.runner.cell_notes import storing_cpu_time
@@ -140,3 +140,11 @@ def test_from_rewards_trains_once_as_the_command_line_does():
     values = {"algorithm": "priorzero", "preset": "recommended", "language": "none", "seed": 31}
     values |= {"env": "pz/Sokoban-v0", "env_kwargs": cell.env_kwargs, "max_turns": 15}
     assert training_settings(cell).identity() == settings_of(values).identity()
+
+
+@pytest.mark.parametrize("name", ["graph", "go-explore"])
+def test_a_built_in_matrix_is_selected_from_by_either_name_of_a_method(name):
+    unset = dict.fromkeys(("data", "episodes", "models", "seeds", "overrides", "suite", "prices"))
+    chosen = read_options(matrix="priorzero", agents=[name], envs=["pz/Zork1-v0"], **unset)
+    assert not chosen.added
+    assert {cell.method for cell in chosen.split_cells()[0]} == {"graph"}

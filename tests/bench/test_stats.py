@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 import pytest
 import scipy.special
@@ -373,3 +375,7 @@ def test_one_instance_is_the_welch_interval_over_seeds_of_scipy():
 
 def test_one_value_a_side_has_a_difference_without_an_interval():
     assert stats.paired_difference([[0.5]], [[0.25]])[:3] == (0.25, None, None)
+
+
+def test_interquartile_mean_keeps_nan():
+    assert math.isnan(stats.interquartile_mean([1, 2, 3, math.nan]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
 import hashlib
 import http.server
@@ -221,3 +222,32 @@ def test_download_folder_is_a_mirror(server, home, monkeypatch):
         datasets.get(name)
         assert (datasets.download_root() / name).read_bytes() == (mirror / name).read_bytes()
     assert server == ["/good", "/rows"]
+
+
+@pytest.fixture
+def math_set(tmp_path, monkeypatch):
+    source = tmp_path / "source"
+    source.write_text("published")
+    digest = hashlib.sha256(b"published").hexdigest()
+    files = tuple(DataFile(f"aime{year}.jsonl", digest, source.as_uri()) for year in (24, 25))
+    known = {"math": Dataset("math", "Math", "math", "none", files)}
+    monkeypatch.setattr(datasets, "all_datasets", lambda: known)
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
+    monkeypatch.delenv("PZ_OFFLINE")
+
+
+@pytest.mark.parametrize("name", ["aime25.jsonl", "aime25.parquet"])
+def test_download_never_hides_the_users_file(tmp_path, monkeypatch, math_set, name):
+    (tmp_path / "data/math").mkdir(parents=True)
+    (tmp_path / "data/math" / name).write_text("mine")
+    monkeypatch.setenv("PZ_DATA", str(tmp_path / "data"))
+    datasets.get("math")
+    assert datasets.find_file("math", "aime25.jsonl", "aime25.parquet").read_text() == "mine"
+
+
+def test_download_needs_no_locks(monkeypatch, math_set):
+    def flock(descriptor, operation):
+        raise OSError(errno.ENOSYS, "Function not implemented")
+
+    monkeypatch.setattr("fcntl.flock", flock)
+    assert (datasets.get("math") / "aime25.jsonl").read_text() == "published"

@@ -12,6 +12,7 @@ from jericho.defines import BINDINGS_DICT
 
 from pz_envs import datasets
 from pz_envs.errors import ConfigError, DataError
+from pz_envs.jericho._stories import find_or_fetch_story
 from pz_envs.jericho.env import JerichoEnv
 from pz_envs.jericho.games import GAMES, MIT_ZORK1_MD5, find_game, find_story
 
@@ -167,3 +168,10 @@ def test_the_mit_release_stands_in_for_a_missing_zork1(
     assert find_story(ZORK1)[1] == MIT_ZORK1_MD5
     with pytest.raises(DataError):
         find_story(find_game("zork2"))
+
+
+@pytest.mark.data
+def test_story_wins_over_the_grids_release():
+    game = find_game("zork1")
+    path, md5 = find_or_fetch_story(game)
+    assert find_or_fetch_story(game, path, release=119) == (path, md5)

@@ -1,6 +1,9 @@
 """Users' files in several folders each import the modules beside them."""
 
+import builtins
+import pickle
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -80,3 +83,20 @@ def test_numpy_opens_files_from_a_users_module(tmp_path):
     source = "import numpy\nvalues = numpy.fromfile(__file__, 'u1')\n"
     (tmp_path / "raw.py").write_text(source)
     assert run_file(tmp_path / "raw.py").values.tobytes() == source.encode()
+
+
+def test_variables_of_exec_can_be_pickled(tmp_path):
+    (tmp_path / "coder.py").write_text("variables = {}\nexec('move = 3', variables)")
+    variables = pickle.loads(pickle.dumps(run_file(tmp_path / "coder.py").variables))
+    assert eval("abs(move)", variables) == 3
+
+
+def test_a_users_file_sees_added_and_patched_built_ins(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    Path("asks.py").write_text(
+        "import copy\ndef ask():\n    return _(input()), list(copy.copy(iter([len('ab')])))\n"
+    )
+    ask = load_object("./asks.py:ask")
+    monkeypatch.setattr(builtins, "_", str.upper, raising=False)
+    monkeypatch.setattr(builtins, "input", lambda: "yes")
+    assert ask() == ("YES", [2])

@@ -1,13 +1,15 @@
 """Gymnasium's wrappers and vector forms apply, around pz's ids and around Gymnasium's games."""
 
+from collections import Counter
 from contextlib import closing
 
 import gymnasium
 import pytest
 import yaml
 from gymnasium import spaces, wrappers
+from gymnasium.wrappers import TimeLimit, TransformReward
 
-from pz_envs import EnvError, make_env
+from pz_envs import EnvError, Outcome, TextEnv, make_env
 from pz_envs._inspection import find_turn_limit
 from pz_envs._wrapped import as_text_env
 
@@ -235,3 +237,33 @@ def test_the_pool_calls_its_environments_and_takes_vector_wrappers():
         with pytest.raises(EnvError, match="nothing"):
             envs.call("nothing")
         assert envs.step(envs.call("expert_action"))[4]["valid"].all()
+
+
+class Talker(TextEnv):
+    word = "You"
+
+    def _start(self, seed, options):
+        self._is_over = False
+        self._secret = 7
+        return Outcome("Hi.", 0, extra={"seen": Counter("aab")})
+
+    def _advance(self, command):
+        return Outcome(self._respond(command), 0)
+
+    def _respond(self, command):
+        return f"{self.word} {command}."
+
+
+def test_a_game_keeps_its_class_its_own_names_and_its_extras_under_a_time_limit():
+    game = Talker()
+    assert as_text_env(TimeLimit(game, 2)) is game
+    assert game.reset(seed=0)[1]["extra"]["seen"].most_common(1) == [("a", 2)]
+    assert [game.step("go")[::3] for _ in range(2)] == [("You go.", False), ("You go.", True)]
+
+
+def test_a_wrapped_game_has_its_attributes_read_and_set():
+    game = Talker()
+    env = as_text_env(TransformReward(game, lambda reward: reward + 1))
+    env.reset(seed=0)
+    env.word = "We"
+    assert (env.unwrapped, env._secret, env.step("go")[:2]) == (game, 7, ("We go.", 1))

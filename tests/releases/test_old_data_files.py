@@ -6,7 +6,7 @@ import pytest
 from stored_samples import store_config
 
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.training.resuming import check_resumable, keep_stored_values
+from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_envs import make_env
 
@@ -76,5 +76,5 @@ def test_a_run_goes_on_with_the_prompts_that_it_began_with(tmp_path, version, jo
         store_config(tmp_path, saved)
         resumed = keep_stored_values(given, tmp_path, "auto")
         assert resumed.datasets[0].join_columns == joins
-        check_resumable(saved, resumed, "run")
+        check_stored(tmp_path / "checkpoints/step_000001/config.json", resumed, tmp_path)
         saved = resumed.model_dump(mode="json") | {"format_version": 4}

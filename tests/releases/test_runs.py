@@ -27,6 +27,7 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import train
 from pz_agents.training.settings import change_values
+from pz_agents.training.weights_once import restore_saved
 from pz_agents.worldmodel.texts import Texts
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs.errors import ConfigError, DataError
@@ -41,10 +42,10 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    *itertools.product([f"format-{number}" for number in range(6, 13)], ["exploring"]),
+    *itertools.product([f"format-{number}" for number in range(6, 14)], ["exploring"]),
     ("format-8", "recommended"),
     *itertools.product(
-        [f"format-{number}" for number in range(9, 13)], ["recommended", "warm-latent", "warm-text"]
+        [f"format-{number}" for number in range(9, 14)], ["recommended", "warm-latent", "warm-text"]
     ),
     ("format-12", "muon"),
 ]
@@ -190,12 +191,10 @@ def test_changed_settings_are_refused_before_anything_is_written(unpack):
 
 
 def test_old_weights_of_another_shape_are_refused(unpack):
-    from pz_agents._legacy.checkpoints import upgrade_updater_state
-
     run = unpack("85e0d64", "ppo-lora")
     saved = {"optimizer": torch.load(run / LAST / "optimizer/state.pt")}
     with pytest.raises(DataError, match=r"does not fit the model of this run \(`weight` differs"):
-        upgrade_updater_state(saved, torch.nn.Linear(1, 1), run / LAST / "policy")
+        restore_saved(saved, torch.nn.Linear(1, 1), run / LAST / "policy")
 
 
 @pytest.mark.parametrize(

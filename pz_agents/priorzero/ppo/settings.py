@@ -177,5 +177,5 @@ def _refuse_idle(values: Mapping[str, Any]) -> None:
     if root.get("mode") == "off" and "llm_prior_weight" in root:
         raise ConfigError(
             "llm_prior_weight is how much of the language model's prior the search takes, and "
-            "root.mode is off (use_llm_prior_in_mcts is false); leave it out, or set that true"
+            "root.mode is off; leave it out, or take another mode"
         )

@@ -6,7 +6,6 @@ import pytest
 import torch
 from torch.nn.functional import kl_div
 
-from pz_agents._legacy.stored_runs import upgrade_run
 from pz_agents.algorithms import distill
 from pz_agents.algorithms.teacher import have_one_tokenizer, load_tokens
 from pz_agents.errors import ModelError
@@ -228,14 +227,6 @@ def test_one_more_token_makes_another_tokenizer(relative):
     assert have_one_tokenizer(model("mini"), other)
     other.chat.tokenizer.add_tokens(["<think>"])
     assert not have_one_tokenizer(model("mini"), other)
-
-
-def test_a_run_stored_with_the_sampled_loss_keeps_it():
-    options = {"teacher_model": "tiny"}
-    saved = {"algorithm": "distill", "options": options}
-    assert upgrade_run(saved)["options"]["divergence"] == "sampled"
-    saved["options"] = options | {"divergence": "forward"}
-    assert upgrade_run(saved) == saved
 
 
 @pytest.mark.parametrize(

@@ -122,7 +122,7 @@ def test_a_run_cut_short_and_called_again_equals_one_that_was_not(
 @pytest.mark.parametrize(
     "changes",
     [
-        {"lora_rank": 4, "kl_reward": 0.05, "kl_target": 0.01, "kl_horizon": 20},
+        {"lora_rank": 4, "kl_reward": 0.05, "kl_target": (0.01, 20)},
         {"iterations": 2, "policy_update_steps": 3, "correction": "token_truncate"},
         {"options": {"beta": 0.1, "entropy_coef": 0.01, "level": "turn"}, "schedule": "cosine"},
     ],
@@ -294,7 +294,7 @@ def test_an_episode_cut_short_for_what_it_said_is_over(straight, policy):
 @pytest.fixture
 def learner(policy):
     """An updater whose reference is another network than the one that is trained."""
-    given = settings("tiny", kl_reward=0.5, kl_target=1e-3, kl_horizon=60)
+    given = settings("tiny", kl_reward=0.5, kl_target=(1e-3, 60))
     reference = copy.deepcopy(policy.network)
     torch.manual_seed(0)
     torch.nn.init.normal_(reference.get_input_embeddings().weight, std=0.1)

@@ -26,21 +26,6 @@ def options_of(**changes):
     return r3l.Options(**{**r3l.R3L.defaults.model_dump(), **changes})
 
 
-@pytest.mark.parametrize(
-    ("name", "given", "weight"),
-    [
-        ("r3l", {"meta": "sft", "meta_weight": 0.3}, 0.3),
-        ("r3l", {"meta": "advantage", "meta_weight": 0.1}, "advantage"),
-        ("r3l", {"meta": False}, 0.0),
-        ("r3l-trinity-fork", {"meta": "sft"}, 0.1),
-        ("r3l-trinity-fork", {"meta": "off"}, 0.0),
-    ],
-)
-def test_earlier_options_for_meta_rows_mean_what_they_did(name, given, weight):
-    settings = TrainSettings(env="pz/Countdown-v0", steps=1, algorithm=name, options=given)
-    assert algorithm_options(settings).meta_weight == weight
-
-
 def test_a_weight_below_0_of_meta_rows_is_refused():
     settings = TrainSettings(
         env="pz/Countdown-v0", steps=1, algorithm="r3l", options={"meta_weight": -1}

@@ -14,7 +14,7 @@ from pz_agents.prompting._short_reflection import parse_short_report
 from pz_agents.prompting._short_report import AFTER, find_turn, quote_turn
 from pz_agents.prompting.reflect_retry import pivot_of, reflect_retry
 from pz_agents.rollout import Limits, RolloutContext
-from pz_agents.training.resuming import check_resumable, keep_stored_values
+from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import _UNSCORED
 from pz_envs.errors import ConfigError
@@ -202,34 +202,18 @@ EARLIER = {"r3l": ("system", 0.1, 0.7), "r3l-trinity-fork": ("system", "advantag
 def test_an_earlier_run_resumes_with_the_values_it_was_stored_with(algorithm, tmp_path):
     settings = settings_of(algorithm)
     assert changed_options(settings) == ("pivot", "advantage", 1.0)
-    saved = settings_of(algorithm, defaults="legacy").resolved()
-    for name in ("defaults", "guidance", "report"):
+    saved = settings.resolved()
+    for name in ("guidance", "report", "meta_weight", "reflection_temperature"):
         del saved["options"][name]
     for _ in range(2):  # a resumed run stores its settings anew
         store_config(tmp_path, saved)
         resumed = keep_stored_values(settings, tmp_path, "auto")
         assert changed_options(resumed) == EARLIER[algorithm]
-        check_resumable(saved, resumed, "run")
+        config = tmp_path / "checkpoints/step_000001/config.json"
+        check_stored(config, resumed, tmp_path)
         with pytest.raises(ConfigError, match="options"):
-            check_resumable(saved, settings_of(algorithm, defaults="released"), "run")
+            check_stored(config, settings, tmp_path)
         saved = resumed.resolved()
     assert keep_stored_values(settings, tmp_path, "never") is settings
     store_config(tmp_path, settings.resolved())
     assert keep_stored_values(settings, tmp_path, "auto") == settings
-
-
-@pytest.mark.parametrize(
-    ("arguments", "differs"),
-    [
-        ({}, True),
-        ({"max_turns": 1}, True),
-        ({"algorithm": "r3l-trinity-fork"}, True),
-        ({"algorithm": "r3l-trinity-fork", "max_turns": 1}, False),
-        ({"guidance": "system", "meta_weight": 0.3, "reflector": "expert"}, False),
-        ({"guidance": "system", "meta_weight": 0.3}, True),
-        ({"guidance": "system", "meta": "sft", "reflector": "expert"}, False),
-    ],
-)
-def test_the_new_defaults_change_an_id_where_they_can_change_the_result(arguments, differs):
-    now, then = settings_of(**arguments), settings_of(**arguments, defaults="legacy")
-    assert (now.identity() != then.identity()) == differs

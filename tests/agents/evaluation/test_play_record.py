@@ -1,7 +1,9 @@
 """A trained policy is played as its run played it, wherever the run is named as a model."""
 
+import json
 import random
 import shutil
+from pathlib import Path
 
 import pytest
 from stored_samples import store_config
@@ -198,3 +200,14 @@ def test_eval_plays_a_users_agent_as_its_run_did(choose, episodes, tmp_path, mon
         {item.key: [step.action for step in item.steps] for item in played} for played in episodes
     )
     assert after == inside
+
+
+def test_a_test_file_of_the_same_name_gets_the_runs_columns_if_it_has_them(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rows = {"train": {"q1": "a", "a1": "b"}, "test": {"Q1": "c", "a1": "d"}, "other": {"x": "e"}}
+    for folder, row in rows.items():
+        Path(folder).mkdir()
+        Path(folder, "rows.jsonl").write_text(json.dumps(row))
+    columns = {"input": "q1", "output": "a1"}
+    record = PlayRecord(files={"train/rows.jsonl": columns})
+    assert [record.file_kwargs(f"{folder}/rows.jsonl") for folder in rows] == [columns, columns, {}]

@@ -2,10 +2,12 @@
 
 import json
 import random
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
 
+import gymnasium
 import numpy as np
 import pytest
 import torch
@@ -207,3 +209,13 @@ def test_seed_decides_constructor_and_learn():
 def test_step_line_has_the_agents_tensor():
     run("Network")
     assert "agent/loss 0.5" in step_line(read_metrics(Path("run/metrics.jsonl"))[0])
+
+
+@pytest.mark.slow
+def test_verdict_with_a_global_in_a_registered_game(tmp_path, monkeypatch, no_plots):
+    (tmp_path / "mine.py").write_text(AGENTS + MORE)
+    spec = replace(gymnasium.spec("pz/Vault-v0"), id="Safe-v0")
+    monkeypatch.setitem(gymnasium.registry, spec.id, spec)
+    values = {"env": spec.id, "steps": 1, "verdict_episodes": 2, "out": "run"}
+    verdict = train(algorithm="learn", agent="./mine.py:SavesGlobal", **values).verdict
+    assert "share a memory" in verdict.notes[0]

@@ -57,7 +57,7 @@ def scores(folder: Path) -> list[float]:
     "changes",
     [
         {"lora_rank": 4, "options": {"beta": 0.1}, "correction": "token_truncate"},
-        {"schedule": "plateau", "plateau_patience": 1, "iterations": 2},
+        {"schedule": 1, "iterations": 2},
         {"precision": "bfloat16", "kl_reward": 0.1, "correction": "geo"},
         {"max_tokens_per_microbatch": 60, "correction": "seq_mask"},
     ],
@@ -79,9 +79,7 @@ def test_the_model_that_plays_has_the_adapter_and_agrees_with_the_learner(micro,
 
 
 def test_a_plateau_lowers_the_rate_of_a_run_that_does_not_improve(micro, tmp_path):
-    still = settings(
-        micro, schedule="plateau", plateau_patience=1, learning_rate=1e-12, steps=6, save_every=6
-    )
+    still = settings(micro, schedule=1, learning_rate=1e-12, steps=6, save_every=6)
     train(still, tmp_path)
     metrics = read_metrics(tmp_path / "metrics.jsonl")
     best, rate = -1.0, 1e-12

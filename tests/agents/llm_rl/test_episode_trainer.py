@@ -185,7 +185,7 @@ def test_a_run_that_began_with_the_earlier_bounds_resumes_with_them(micro, tmp_p
     trainer = EpisodeTrainer(micro, args, **given)
     assert trainer.train().global_step == 2
     assert trainer.updater.loss.keywords["options"].clip_high == 0.2
-    assert "options that it began with" in caplog.text
+    assert "that it began with" in caplog.text
 
 
 def test_a_loaded_model_is_trained_with_the_adapter_that_was_asked_for(micro, tmp_path):

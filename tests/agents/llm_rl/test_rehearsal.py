@@ -10,7 +10,9 @@ import pytest
 from pz_agents import cli
 from pz_agents.commands.train_options import parse_assignments
 from pz_agents.config import merge_settings
+from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory import Machine
+from pz_agents.llm_rl import rehearsal
 from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.rehearsal import Rehearser
 from pz_agents.llm_rl.rehearsal_checks import measure_prompts
@@ -261,3 +263,19 @@ def test_a_reward_that_no_form_earns_gets_a_note_with_the_reply(quiz, tmp_path):
 @pytest.mark.parametrize("earned", ["1", "not episode.success"])
 def test_a_reward_that_pays_losses_as_much_is_a_problem(quiz, tmp_path, earned):
     assert "does not prefer a win" in rehearse_reward(quiz, tmp_path, earned).problems[0].text
+
+
+GAME = "pz/NumberLine-v0"
+
+
+def test_rehearsal_only_notes_a_teacher_that_cannot_be_downloaded(monkeypatch):
+    def refuse(model, **options):
+        raise WrongModelError("It is gated.")
+
+    values = {"algorithm": "distill", "env": GAME, "options": {"teacher_model": "some/teacher"}}
+    settings = settings_of(values)
+    monkeypatch.setattr("pz_agents.models.files.hub.download_model", refuse)
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
+    monkeypatch.delenv("PZ_OFFLINE")
+    [note] = rehearsal._check_start(settings, has_games=False)
+    assert note == "`teacher_model` is not checked. It is gated."

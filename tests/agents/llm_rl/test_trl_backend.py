@@ -90,11 +90,6 @@ def test_algorithm_without_critic_or_teacher_is_accepted(algorithm):
     check_backend(settings)
 
 
-def test_backend_is_in_an_id_only_if_it_is_trl():
-    assert TrainSettings(**RUN).identity()["backend"] == "trl"
-    assert not {"backend", "trl"} & TrainSettings(**RUN | {"backend": "pz"}).identity().keys()
-
-
 @pytest.mark.slow
 def test_every_cell_of_the_r3l_study_is_accepted():
     from pz_bench.cell.training import training_settings

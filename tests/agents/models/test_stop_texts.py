@@ -181,3 +181,13 @@ def test_a_server_of_token_ids_is_asked_again_if_it_stopped_a_thought(tmp_path):
         (reply,) = model.generate([GenerateRequest(model.render(QUESTION), 99, 0, stops=("\n",))])
     assert reply.text == f"<think>{PREAMBLES['opened by the template']}+\n"
     assert len(reply.log_probs) == len(reply.token_ids)
+
+
+def test_log_probs_end_with_the_text_that_a_stop_has_left():
+    tokens = [{"token": text, "logprob": -1.0} for text in ("go", " on", "\n", "more")]
+    message = {"role": "assistant", "content": "go on\nmore"}
+    choice = {"message": message, "finish_reason": "stop", "logprobs": {"content": tokens}}
+    with StrictServer(lambda body: Refused({"choices": [choice]}, 200)) as server:
+        body = {"messages": [{"role": "user", "content": "?"}], "stop": ["\n"]}
+        [cut] = load_model(server.spec).relay(body).answer["choices"]
+    assert (cut["message"]["content"], cut["logprobs"]["content"]) == ("go on", tokens[:2])

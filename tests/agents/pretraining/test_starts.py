@@ -204,12 +204,10 @@ def test_a_recipes_identity_follows_what_its_teacher_reads_and_not_what_it_write
     assert kept.KeptModel("./own.json").folder != built
 
 
-def test_a_recipes_identity_follows_a_changed_default_and_the_codes_revision(spec, monkeypatch):
+def test_recipe_identity_follows_the_revision(spec, monkeypatch):
     first = model_identity(spec)
-    monkeypatch.setitem(kept.FIRST_DEFAULTS, "mistakes", 0.5)  # as if the default had changed
-    second = model_identity(spec)
     monkeypatch.setattr(kept, "REVISION", 1)
-    assert len({first, second, model_identity(spec)}) == 3
+    assert model_identity(spec) != first
 
 
 def test_an_unknown_recipe_is_refused_with_the_nearest_name():

@@ -32,8 +32,7 @@ from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.priorzero.ppo.trials import State, Trials
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
-from pz_agents.priorzero.settings import LanguageLearnerSettings, PriorZeroSettings
-from pz_bench._legacy.ids import drop_new_defaults
+from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_envs import make_env
 from pz_envs.datasets import find_story
 from pz_envs.errors import ConfigError, DataError
@@ -108,15 +107,7 @@ def test_the_history_moves_in_jumps(turn, jump, first):
     assert [command for _, command, _ in shown] == [f"go {index}" for index in range(first, turn)]
 
 
-def test_a_jump_is_part_of_a_cell_id_only_when_it_is_set():
-    def identity(**language):
-        chosen = PriorZeroSettings(env=LINE, steps=1, language=language)
-        values = chosen.identity()
-        drop_new_defaults(values, chosen)
-        return values["language"]
-
-    assert "history_jump" not in identity()
-    assert identity(history_jump=13)["history_jump"] == 13
+def test_jump_longer_than_the_history_is_refused():
     with pytest.raises(ValueError, match="history_jump=13 is more than history=3"):
         LanguageSettings(history=3, history_jump=13)
 

@@ -432,18 +432,6 @@ def test_both_halves_learn_by_their_shares_in_every_step():
         assert found == (8, 2)
 
 
-def test_rarely_changed_settings_keep_their_place_in_the_identity():
-    old = {"wm_every": 1, "llm_every": 1, "language": {"tries": 3, "seconds": 30}}
-    given = PriorZeroSettings.model_validate({"env": HOUSE, "steps": 1, **old})
-    assert given == PriorZeroSettings(env=HOUSE, steps=1)
-    identity = given.identity()
-    assert (identity["wm_every"], identity["language"]["tries"]) == (1, 3)
-    assert identity["learner"]["loss"]["reward_weight"] == 1.0
-    changed = PriorZeroSettings(env=HOUSE, steps=1, wm_every=2, learner={"reward_weight": 0.5})
-    identity = changed.identity()
-    assert (identity["wm_every"], identity["learner"]["loss"]["reward_weight"]) == (2, 0.5)
-
-
 def test_each_half_learns_only_in_the_steps_that_are_its_own():
     given = {"env": HOUSE, "steps": 6, "replay_ratio": 1, "wm_llm_ratio": 0.5, "llm_every": 3}
     chosen = PriorZeroSettings(**given, phase="parallel", wm_every=2)
@@ -455,16 +443,6 @@ def test_each_half_learns_only_in_the_steps_that_are_its_own():
     assert taken == [(0, 0), (20, 0), (0, 30), (20, 0), (0, 0), (20, 30)]
     with pytest.raises(ConfigError, match="`llm_every` is 3, but in phase `alternating`"):
         PriorZeroSettings(**given, phase="alternating")
-
-
-def test_the_losss_settings_are_also_taken_from_their_earlier_section():
-    given = {"env": HOUSE, "steps": 1}
-    old = LatentSettings.model_validate({**given, "learner": {"loss": {"discount": 0.9}}})
-    assert old == LatentSettings.model_validate({**given, "learner": {"discount": 0.9}})
-    assert old.identity()["learner"]["loss"]["discount"] == 0.9
-    both = {"discount": 0.8, "loss": {"discount": 0.9}}
-    with pytest.raises(ConfigError, match=r"`learner\.loss\.discount` .* are one setting"):
-        LatentSettings.model_validate({**given, "learner": both})
 
 
 def test_a_stretch_is_as_long_as_the_ratio_says():

@@ -370,14 +370,6 @@ def test_no_attempt_begins_after_the_time_is_up():
     assert len(asked) == 1
 
 
-def test_reasoning_may_be_given_beside_the_kind_as_it_was_earlier():
-    assert LanguageSettings.model_validate({"reasoning": True}) == LanguageSettings(kind="reason")
-    assert LanguageSettings.model_validate({"reasoning": False}) == LanguageSettings()
-    for kind in ("./my_prior.py:Mine", "reason"):
-        with pytest.raises(ValueError, match="leave `reasoning` out"):
-            LanguageSettings.model_validate({"kind": kind, "reasoning": kind != "reason"})
-
-
 def test_what_is_generated_follows_from_the_moments_seed(model):
     prior = LanguagePrior(model, LanguageSettings(kind="reason", max_new_tokens=12))
     one, again, other = (

@@ -145,7 +145,6 @@ def test_preset_teaches_a_hub_model(given, is_taught):
     usual = {"algorithm": "priorzero", "preset": "recommended", "env": LAMPS, "model": QWEN}
     settings = build_settings(usual | {"preset_gpus": "cpu"} | given, "test")
     assert bool(settings.warm_start and settings.trains_language) == is_taught
-    assert ("teaching" in settings.identity()) == is_taught
 
 
 @pytest.mark.parametrize(

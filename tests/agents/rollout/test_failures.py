@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from pz_agents.acting.collector import COUNTERS, Played, count_episodes
 from pz_agents.cli import app
-from pz_agents.errors import FailureBudgetError
+from pz_agents.errors import ContextError, FailureBudgetError, FilteredError, ModelError
 from pz_agents.llm_rl.reward_signs import RewardSigns
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import Meter
@@ -17,7 +17,7 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.rollout.doubts import count_flaws
-from pz_agents.rollout.evaluate import summarize
+from pz_agents.rollout.evaluate import play_held_out, summarize
 from pz_agents.rollout.failures import is_scored
 from pz_agents.rollout.request_log import EpisodeLog, find_flaw, list_findings, requests_in
 from pz_agents.rollout.store import decode, encode
@@ -254,3 +254,27 @@ def test_a_verdict_of_one_token_is_not_cut(text, flaw):
         prompt = judge.render([{"role": "user", "content": "Is it right?"}])
         (reply,) = judge.generate([GenerateRequest(prompt, 1, 0)])
     assert find_flaw(reply.record) == flaw
+
+
+LINE = "pz/NumberLine-v0"
+
+
+class Raising:
+    def __init__(self, error=None, price: float = 0.0):
+        self.error, self.price = error, price
+
+    def act(self, turns):
+        raise self.error
+
+
+@pytest.mark.parametrize(
+    ("error", "counts"),
+    [
+        (ContextError("my context is full"), True),
+        (ModelError("the server is away"), False),
+        (FilteredError("withheld in this context"), False),
+    ],
+)
+def test_model_error_of_a_users_agent_is_scored_by_its_type(error, counts):
+    [episode] = play_held_out(Raising(error), LINE, 1)
+    assert (episode.status, is_scored(episode)) == ("failed", counts)

@@ -1,5 +1,7 @@
 """An agent's arguments are read in the types that its constructor names."""
 
+from decimal import Decimal
+
 import pytest
 
 from pz_agents.errors import WrongAgentError
@@ -39,3 +41,8 @@ def test_a_value_of_another_type_is_passed_on_with_a_warning(load, caplog):
 def test_a_constructor_that_fails_names_the_argument():
     with pytest.raises(WrongAgentError, match="`max_new_tokens` should be a whole number"):
         load_agent("templated", model=load_model("scripted:a"), kwargs={"max_new_tokens": "many"})
+
+
+def test_an_argument_that_is_no_text_reaches_the_agent_as_given():
+    price = Decimal("0.1")
+    assert load_agent(f"{__name__}:Raising", kwargs={"price": price}).price is price

@@ -13,6 +13,7 @@ from pz_agents.errors import AgentError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import load_agent
+from pz_agents.sdk.loading import complete_name, needs_model
 from pz_agents.sdk.program import ProgramAgent
 from pz_envs.catalog import make_env
 
@@ -144,3 +145,14 @@ def test_a_program_keeps_its_own_judge_at_anthropic(uses, models, is_kept, tmp_p
     agent = ProgramAgent(f"{sys.executable} -S {script}", ScriptedModel(["7"]), models=models)
     printed = ask(agent, path)[0].steps[0].action.split()
     assert [word in own.values() for word in printed] == [is_kept] * 2
+
+
+def test_helpers_and_factories_with_a_base_url_are_no_programs(tmp_path):
+    file = tmp_path / "mine.py"
+    file.write_text(
+        "class Mine:\n    def act(self, turns): ...\n"
+        "def ask(prompt, base_url): ...\n"
+        "def make(api_key, base_url, size): ...\n"
+    )
+    assert complete_name(str(file)) == f"{file}:Mine"
+    assert not needs_model(f"{file}:make")

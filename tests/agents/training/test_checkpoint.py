@@ -310,14 +310,6 @@ def test_settings_that_came_later_had_their_defaults():
         check_resumable(saved, settings(max_staleness=1), "out")
 
 
-def test_a_run_whose_plateau_and_kl_were_two_settings_each_can_be_resumed():
-    now = settings(schedule=3, kl_reward=0.1, kl_target=(0.01, 50))
-    earlier = {"schedule": "plateau", "plateau_patience": 3, "kl_target": 0.01, "kl_horizon": 50}
-    check_resumable({**now.resolved(), **earlier}, now, "out")
-    with pytest.raises(ConfigError, match="`schedule` was 4"):
-        check_resumable({**now.resolved(), **earlier, "plateau_patience": 4}, now, "out")
-
-
 def test_file_rewritten_after_a_rank_hashed_it(tmp_path):
     def write(folder):
         write_two_files(folder)

@@ -4,6 +4,7 @@ import pytest
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.models import is_hub_id
+from pz_agents.training import run
 from pz_agents.training.configure.presets import (
     layers,
     merge_presets,
@@ -143,3 +144,9 @@ def test_a_file_that_is_no_configuration_says_so(tmp_path, name, text, words):
     path.write_text(text)
     with pytest.raises(ConfigError, match=words):
         read_config(path)
+
+
+def test_none_beside_a_named_preset_turns_off_the_matching_ones():
+    values = {"env": "pz/ALFWorld-v0", "model": "mini", "steps": 2}
+    assert "mini" in run.settings_of(values | {"preset": "quick"}).preset
+    assert run.settings_of(values | {"preset": "quick,none"}).preset == "quick"

@@ -2,10 +2,13 @@
 
 import pytest
 
+from pz_agents import train
 from pz_agents.algorithms import load_trainer
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.route import LATENT_SETTINGS, TEXT_SETTINGS
+from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of
+from pz_envs.textenv import Outcome, TextEnv
 
 DEFAULTS = {"runtime": "local", "device": "auto", "workers": 0, "threads": 1, "overlap": False}
 METHODS = ["unizero", "priorzero", "priorzero-ppo", "grpo", "opmd", "raft", "r3l"]
@@ -70,3 +73,42 @@ def test_settings_of_one_world_model_are_listed():
     )
     assert latent - text - LATENT_SETTINGS == {"device"}
     assert text - latent == TEXT_SETTINGS
+
+
+SEARCH = {"algorithm": "priorzero", "preset": "recommended"}
+
+
+class Riddle(TextEnv):
+    """A corridor with a question at its end, which has no list of answers."""
+
+    def _start(self, seed, options):
+        self._task_id, self._distance = str(seed), 16
+        return self._advance("")
+
+    def _advance(self, command):
+        self._distance -= 1
+        if self._distance > 0:
+            return Outcome("A corridor.", 0.0, admissible_commands=("walk", "run"))
+        return Outcome("Who goes there?", 0.0, terminated=self._distance < 0)
+
+
+def test_pure_has_no_prior():
+    given = {"algorithm": "priorzero", "preset": "recommended,pure", "env": "pz/Sokoban-v0"}
+    settings = settings_of(given)
+    assert (settings.language, settings.warm_start) == (None, None)
+
+
+@pytest.mark.parametrize(("max_turns", "is_warm"), [(15, True), (16, False)])
+def test_warm_start_needs_a_list_in_every_turn(max_turns, is_warm):
+    settings = settings_of(SEARCH | {"env": Riddle, "max_turns": max_turns})
+    assert (settings.warm_start is not None) == is_warm
+
+
+def test_text_run_goes_on_to_max_env_steps(tmp_path):
+    run = SEARCH | {"env": "pz/NumberLine-v0", "max_turns": 2, "episodes_per_step": 2}
+    run["verdict_episodes"] = 0
+    assert settings_of(run | {"max_env_steps": 1}).world_model == "latent"
+    train(**run, steps=2, out=tmp_path)
+    played = read_metrics(tmp_path / "metrics.jsonl")[-1]["env_steps"]
+    train(**run, steps=9, max_env_steps=played + 1, out=tmp_path)
+    assert len(read_metrics(tmp_path / "metrics.jsonl")) == 3

@@ -7,19 +7,24 @@ from pathlib import Path
 
 import pytest
 from settings_grid import build
+from stored_samples import store_config
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer
 from pz_agents.methods import TRAINER_PLACES
+from pz_agents.models import tiny_folder
+from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.sdk import load_agent
+from pz_agents.training import run
 from pz_agents.training.configure import presets
-from pz_agents.training.configure.loading import read_settings
+from pz_agents.training.configure.loading import build_settings, read_settings
 from pz_agents.training.configure.origins import flatten_settings, replace_value
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings
 from pz_agents.training.run import settings_of
 from pz_agents.unizero.replay_files import read_episodes
 from pz_envs.errors import ConfigError
+from pz_envs.scienceworld.tasks import episodes
 
 LINE = "pz/NumberLine-v0"
 RUN = Path("new")
@@ -117,7 +122,7 @@ def test_each_trainer_trains_on_with_its_own_rates(algorithm, retune, caplog):
     ("then", "now", "named"),
     [
         ("--set warmup_updates=3", "--set warmup_updates=4", "`warmup_updates` was 3"),
-        ("", "--set options.clipped=false", "`options.surrogate` was"),
+        ("", "--set options.surrogate=reinforce", "`options.surrogate` was"),
         ("", "--set env_kwargs.max_position=9", "`env_kwargs.max_position` was None"),
         ("", "--model mini", "`model` was 'tiny'"),
         ("", "--preset gpu-lora", "`learning_rate` was 0.00015"),
@@ -128,15 +133,14 @@ def test_each_trainer_trains_on_with_its_own_rates(algorithm, retune, caplog):
         ("--algorithm unizero --steps 2", "--algorithm unizero", "`branching` was 20"),
         (
             "--algorithm unizero",
-            "--algorithm unizero --set learner.loss.td_steps=7",
+            "--algorithm unizero --set learner.td_steps=7",
             "`learner.td_steps` was 3",
         ),
     ],
 )
 def test_a_changed_command_is_refused_by_its_change(then, now, named, has_origins, retune):
     store(build(f"--env {LINE} {then}"), has_origins=has_origins)
-    if "clipped" not in now:  # an option's second name is not traced to the user
-        retune()
+    retune()
     with pytest.raises(ConfigError, match=named):
         resume(now)
 
@@ -269,3 +273,46 @@ def test_a_run_without_a_checkpoint_takes_an_edited_default_of_the_users_algorit
     Path("mine.py").write_text(OWN_ALGORITHM.format(0.25))
     repeated = keep_stored_values(settings_of(given), RUN, "auto")
     assert repeated.resolved()["options"]["scale_by"] == 0.25
+
+
+def test_a_run_without_a_checkpoint_does_not_pass_on_its_steps(tmp_path):
+    given = {"algorithm": "go-explore", "env": LINE}
+    write_settings(tmp_path, build_settings({**given, "steps": 5000}, "a test"))
+    assert keep_stored_values(build_settings(given, "a test"), tmp_path, "auto").steps == 20
+
+
+SMALL = {"env": "pz/NumberLine-v0", "max_turns": 1, "reward_function": "reward.py:pay"}
+
+
+def test_imitation_by_a_large_model_goes_on_at_the_earlier_default_rate(tmp_path):
+    settings = settings_of({**SMALL, "algorithm": "sft", "model": "lab/big-8b"})
+    assert settings.learning_rate == 1e-5
+    store_config(tmp_path, settings.resolved() | {"learning_rate": 4e-4})
+    assert keep_stored_values(settings, tmp_path, "auto").learning_rate == 4e-4
+
+
+@pytest.mark.slow
+@pytest.mark.java
+def test_resumed_run_plays_all_of_scienceworld(tmp_path, monkeypatch, caplog, no_plots):
+    tasks = episodes("boil", "train")[:1] + episodes("melt", "train")[:2]
+    monkeypatch.setattr("pz_envs.scienceworld.env.episodes", lambda *_: tasks)
+    given = {"algorithm": "drrn", "preset": "smoke", "env": "pz/ScienceWorld-v0", "max_turns": 1}
+    given["env_kwargs"] = {"admissible_mode": "experiments", "draw": "task"}
+    train(**given, steps=1, eval_episodes=0, verdict_episodes=0, out=tmp_path)
+    train(steps=2, eval_episodes="all", out=tmp_path)
+    assert "of 3 evaluated tasks" in caplog.text
+
+
+def test_a_script_resumes_a_run_that_took_nothing_from_its_models_record(caplog):
+    shutil.copytree(tiny_folder(), "start")
+    values = {"env": LINE, "model": "start", "steps": 2}
+    began = run.settings_of(values)
+    run.write_settings(Path("run"), began)
+    play = {LINE: {"max_turns": 3, "env_kwargs": {"max_position": 9}}}
+    write_play_record(Path("start"), PlayRecord(choose=True, temperature=0.5, environments=play))
+    today = run.settings_of(values)
+    assert (today.choose, today.max_turns, today.env_kwargs) == (True, 3, {"max_position": 9})
+    resumed = keep_stored_values(today, Path("run"), "auto")
+    check_stored(Path("run/config.json"), resumed, Path("run"))
+    assert resumed.resolved() == began.resolved()
+    assert "`choose`" in caplog.text

@@ -24,7 +24,7 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from tiny_recipe import tiny_config, tiny_tokenizer
 
-from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models import GenerateRequest, load_model, model_folder
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.settings import LanguageLearnerSettings
@@ -272,3 +272,17 @@ def test_the_language_model_of_priorzero_keeps_them_too(tmp_path):
     learner.save(tmp_path / "saved")
     assert files(tmp_path / "saved" / "model") == files(start)
     assert types(tmp_path / "saved" / "model") == types(start)
+
+
+@pytest.mark.parametrize(
+    ("manifest", "warns"), [({}, False), ({"step": 4}, False), ({"step": 2}, True)]
+)
+def test_a_policy_that_tells_its_step_is_compared_with_the_checkpoints(
+    tmp_path, caplog, manifest, warns
+):
+    for folder in ("policy", "checkpoints/step_000004"):
+        (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / "policy/config.json").write_text('{"model_type": "llama"}')
+    (tmp_path / "policy/manifest.json").write_text(json.dumps(manifest))
+    assert model_folder(str(tmp_path)) == tmp_path / "policy"
+    assert ("holds step 2; the run has gone on to step 4" in caplog.text) == warns

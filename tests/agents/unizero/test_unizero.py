@@ -328,9 +328,9 @@ def test_the_preset_cpu_is_the_default_and_other_sizes_name_it(algorithm):
     given = {"algorithm": algorithm, "env": "pz/NumberLine-v0", "device": "cpu"}
     bare, paper = settings_of(given), settings_of(given | {"steps": 3})
     assert bare == settings_of(given | {"preset": "cpu"})
-    assert bare.identity()["learner"]["absorbing"]
+    assert bare.learner.absorbing
     assert paper.network.embed >= 512
-    assert "absorbing" not in paper.identity()["learner"]
+    assert not paper.learner.absorbing
     assert "--preset recommended" in list_remarks(paper)[0]
 
 

@@ -52,24 +52,14 @@ def test_the_defaults_are_those_of_open_reasoner_zero():
 
 
 def test_the_names_that_users_know_are_the_settings_that_are_kept():
-    given = settings(
-        model="micro",
-        wm_training_mode="alternating",
-        llm_prior_weight=0.7,
-    )
-    assert given.language.model == "micro"
-    assert given.phase == "alternating"
-    assert (given.root.llm_prior_weight, given.root.mode) == (0.7, "mix")
-    assert settings(use_llm_prior_in_mcts=False).root.mode == "off"
-    assert settings(root={"mode": "adaptive"}, use_llm_prior_in_mcts=True).root.mode == "adaptive"
     assert settings(rollout_batch_size=3, vllm_num_engines=2).groups_per_step == 3
 
 
 @pytest.mark.parametrize(
     "changes",
     [
-        {"wm_training_mode": "alternating", "llm_prior_weight": 0.7},
-        {"preset": "quick,grpo", "use_llm_prior_in_mcts": False},
+        {"phase": "alternating", "root": {"llm_prior_weight": 0.7}},
+        {"preset": "quick,grpo", "root": {"mode": "off"}},
         {"preset": "debug", "wm_llm_ratio": 1.0, "rl_algorithm": "grpo"},
     ],
 )
@@ -83,8 +73,8 @@ def test_what_a_run_has_written_is_read_again(changes):
 @pytest.mark.parametrize(
     ("changes", "told"),
     [
-        ({"wm_training_mode": "parallel", "phase": "sequential"}, "one setting and differ"),
-        ({"use_llm_prior_in_mcts": "mix"}, "true or false"),
+        ({"rollout_batch_size": 3, "groups_per_step": 4}, "one setting and differ"),
+        ({"use_llm_prior_in_mcts": False}, "here it is `root.mode`"),
         ({"language": {"kind": "generate"}}, "take priorzero"),
         ({"rl_algorithm": "grpo", "n_samples_per_prompt": 1}, "compares the attempts"),
         ({"options": {"gama": 1}}, "gamma"),
@@ -99,8 +89,7 @@ def test_what_a_run_has_written_is_read_again(changes):
         ({"rl_algorithm": "rloo", "critic_update_steps": 3}, "rloo has none"),
         ({"rl_algorithm": "r3l"}, "plays attempts of its own"),
         ({"preset": "grpo", "critic_learning_rate": 0.1}, "critic_learning_rate is about"),
-        ({"use_llm_prior_in_mcts": False, "llm_prior_weight": 0.3}, "set that true"),
-        ({"root": {"mode": "off", "llm_prior_weight": 0.3}}, "set that true"),
+        ({"root": {"mode": "off", "llm_prior_weight": 0.3}}, "take another mode"),
         ({"top_p": 0.9}, "unknown key `top_p` of ORZ's: replies are sampled from all tokens"),
         ({"zero_stage": 3}, "unknown key `zero_stage`"),
         ({"actor_num_nodes": 2}, "`learner_ranks`"),
@@ -159,9 +148,9 @@ def lreward_terms(given, turns, steps):
 @pytest.mark.parametrize(
     "mode",
     [
-        {"wm_training_mode": "parallel"},
-        {"wm_training_mode": "sequential"},
-        {"wm_training_mode": "alternating", "phase_updates": 5},
+        {"phase": "parallel"},
+        {"phase": "sequential"},
+        {"phase": "alternating", "phase_updates": 5},
     ],
 )
 def test_the_world_models_share_of_all_updates_is_what_was_asked_for(ratio, critic, mode):

@@ -69,7 +69,7 @@ def settings(model, **changes):
         "eval_episodes": 0,
         "save_every": 1,
         "keep_checkpoints": 9,
-        "wm_training_mode": "sequential",
+        "phase": "sequential",
         "rollout_batch_size": 4,
         "n_samples_per_prompt": 4,
         "critic_update_steps": 3,
@@ -108,7 +108,7 @@ def lines(folder):
 
 def test_the_modes_say_which_half_learns_when(tmp_path, formed):
     for mode in ("parallel", "sequential", "alternating"):
-        given = settings(formed, steps=3, wm_training_mode=mode)
+        given = settings(formed, steps=3, phase=mode)
         train(given, tmp_path / mode)
     # What the language model reads of the world model's half is where its play came to.
     assert lines(tmp_path / "parallel") == lines(tmp_path / "sequential")
@@ -148,7 +148,7 @@ def test_a_step_begins_a_rollout_and_teaches_each_half_in_its_order(
     noted("world", WorldModelLearner, "learn")
     noted("critic", Critic, "learn")
     noted("policy", PolicyUpdater, "take")
-    train(settings(formed, steps=1, wm_training_mode=mode), tmp_path)
+    train(settings(formed, steps=1, phase=mode), tmp_path)
     assert done == order
 
 
@@ -166,7 +166,7 @@ def test_the_ratio_is_of_all_updates(tmp_path, formed):
 @pytest.mark.quick
 def test_a_resumed_run_is_the_run_that_was_not_cut_short(tmp_path, formed, algorithm):
     changes = {"steps": 4, "save_every": 2, "eval_episodes": 1, "eval_every": 2}
-    given = settings(formed, rl_algorithm=algorithm, wm_training_mode="parallel", **changes)
+    given = settings(formed, rl_algorithm=algorithm, phase="parallel", **changes)
     whole, cut = tmp_path / "whole", tmp_path / "cut"
     train(given, whole)
 
@@ -301,7 +301,7 @@ def test_an_adapter_is_what_is_trained(tmp_path, formed):
 
 def test_the_command_line_prints_the_settings(capsys):
     words = ["--algorithm", "priorzero-ppo", "--env", GAME, "--preset", "quick,grpo"]
-    values = ["--model", "tiny", "--set", "wm_training_mode=alternating"]
+    values = ["--model", "tiny", "--set", "phase=alternating"]
     with pytest.raises(SystemExit) as ended:
         app(["train", *words, *values, "--print-config"])
     assert not ended.value.code
@@ -322,7 +322,7 @@ def close_to(left, right):
 
 
 def test_ranks_learn_what_the_learner_would_have_learned(tmp_path, formed):
-    given = {"wm_training_mode": "parallel", "max_turns": 4, "episodes_per_step": 2}
+    given = {"phase": "parallel", "max_turns": 4, "episodes_per_step": 2}
     here, there = tmp_path / "here", tmp_path / "there"
     train(settings(formed, **given), here)
     train(settings(formed, **given, steps=1, learner_ranks=2), there)
@@ -333,7 +333,7 @@ def test_ranks_learn_what_the_learner_would_have_learned(tmp_path, formed):
 
 def test_engines_play_what_the_learner_would_have_played(tmp_path, formed):
     """One engine is killed: another plays its share again."""
-    given = {"wm_training_mode": "parallel", "max_turns": 4, "episodes_per_step": 2}
+    given = {"phase": "parallel", "max_turns": 4, "episodes_per_step": 2}
     here, there = tmp_path / "here", tmp_path / "there"
     train(settings(formed, **given), here)
     runtime = open_runtime("local", cpus=2)
@@ -370,7 +370,7 @@ def test_engines_play_what_the_learner_would_have_played(tmp_path, formed):
 def test_a_true_game_on_ray_betters_both_halves(tmp_path, formed, seed, expect):
     pytest.importorskip("ray")
     engine = {"runtime": "ray", "vllm_num_engines": 1, "total_num_nodes": 1, "colocate_all": True}
-    given = {**MANY, **engine, "wm_llm_ratio": 0.5, "wm_training_mode": "parallel", "max_turns": 4}
+    given = {**MANY, **engine, "wm_llm_ratio": 0.5, "phase": "parallel", "max_turns": 4}
     train(settings(formed, steps=1, seed=seed, **given), tmp_path)
     before = halves(tmp_path)
     train(settings(formed, steps=14, seed=seed, **given), tmp_path)

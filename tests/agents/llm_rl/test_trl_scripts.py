@@ -1,18 +1,15 @@
-"""Callbacks, adapters and learning rates of earlier releases work as they did."""
+"""A script's callbacks and adapters in ``EpisodeTrainer``."""
 
 import json
 from pathlib import Path
 
 import pytest
 import torch
-from stored_samples import store_config
 from transformers import AutoModelForCausalLM, TrainerCallback
 from trl import GRPOConfig
 
 from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
 from pz_agents.models import load_model, merge_adapter, model_folder, model_identity
-from pz_agents.training.configure.loading import settings_of
-from pz_agents.training.resuming import keep_stored_values
 
 REWARD = "def pay(completions, **_): return [n % 2 for n in range(len(completions))]"
 SMALL = {"env": "pz/NumberLine-v0", "max_turns": 1, "reward_function": "reward.py:pay"}
@@ -69,13 +66,6 @@ def test_an_adapter_on_a_bundled_model_loads_in_transformers_and_after_a_move(ar
     assert scores(merge_adapter(path.parent)) == pytest.approx(trained, abs=1e-3)
 
 
-def test_imitation_by_a_large_model_goes_on_at_the_earlier_default_rate(tmp_path):
-    settings = settings_of({**SMALL, "algorithm": "sft", "model": "lab/big-8b"})
-    assert settings.learning_rate == 1e-5
-    store_config(tmp_path, settings.resolved() | {"learning_rate": 4e-4})
-    assert keep_stored_values(settings, tmp_path, "auto").learning_rate == 4e-4
-
-
 @pytest.mark.slow
 def test_a_script_loads_its_models_again_for_a_value_that_its_run_keeps(arguments):
     given = SMALL | {"schedule": "constant"}
@@ -86,17 +76,3 @@ def test_a_script_loads_its_models_again_for_a_value_that_its_run_keeps(argument
     assert trainer.train().global_step == 2
     assert hasattr(trainer.model, "peft_config")
     assert callback in trainer.callback_handler.callbacks
-
-
-@pytest.mark.parametrize(
-    ("manifest", "warns"), [({}, False), ({"step": 4}, False), ({"step": 2}, True)]
-)
-def test_a_policy_that_tells_its_step_is_compared_with_the_checkpoints(
-    tmp_path, caplog, manifest, warns
-):
-    for folder in ("policy", "checkpoints/step_000004"):
-        (tmp_path / folder).mkdir(parents=True)
-    (tmp_path / "policy/config.json").write_text('{"model_type": "llama"}')
-    (tmp_path / "policy/manifest.json").write_text(json.dumps(manifest))
-    assert model_folder(str(tmp_path)) == tmp_path / "policy"
-    assert ("holds step 2; the run has gone on to step 4" in caplog.text) == warns

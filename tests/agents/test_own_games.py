@@ -1,4 +1,4 @@
-"""Programs of release 0.5.0 that 0.6.0 broke."""
+"""A game that holds resources, or that a script has registered, in `eval` and in workers."""
 
 import json
 import runpy

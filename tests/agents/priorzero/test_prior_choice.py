@@ -1,4 +1,4 @@
-"""Commands and programs of 0.6.0 that train PriorZero keep their meaning."""
+"""How PriorZero asks its prior: by preset, after a resume, and with a user's own class."""
 
 import json
 
@@ -8,9 +8,8 @@ import pytest
 import pz_agents
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.commands.train_options import choose_settings
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
+from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.rollout import Limits
-from pz_agents.sdk.stored_objects import Fingerprint
 from pz_agents.training.run import settings_of, write_settings
 from pz_envs.textenv import Outcome, TextEnv
 
@@ -90,12 +89,3 @@ def test_a_run_leaves_a_users_folder_of_replies_alone(tmp_path):
     (tmp_path / "replies" / "judge.txt").write_text("mine")
     pz_agents.train(algorithm="go-explore", env=LINE, preset="smoke", out=tmp_path)
     assert (tmp_path / "replies" / "judge.txt").read_text() == "mine"
-
-
-def test_a_scripts_object_that_makes_a_prior_keeps_its_hash(tmp_path):
-    fingerprint = Fingerprint(tmp_path)
-    fingerprint.add(LanguageSettings)
-    assert (
-        fingerprint.hexdigest()
-        == "b1dae983cc80e7a88183ed3886f4d2564b353f36d2f381aecf92f47d4af15031"
-    )

@@ -1,0 +1,120 @@
+"""Files of earlier formats are read as today's; see each package's ``migrate.py``."""
+
+import copy
+import json
+from dataclasses import fields
+
+import pytest
+
+from pz_agents.migrate import upgrade_observations, upgrade_settings
+from pz_agents.training.configure.loading import build_settings
+from pz_agents.training.configure.presets import read_config
+from pz_agents.training.verdict import read_verdict
+from pz_agents.worldmodel.texts import state_text
+from pz_bench import scores, store
+from pz_envs._formats import FORMAT_KEY
+
+LINE = "pz/NumberLine-v0"
+
+
+def test_a_run_from_an_old_policy_reads_rooms_as_that_did(tmp_path):
+    given = {"algorithm": "unizero", "env": LINE, "preset": "exploring"}
+    stored = build_settings(given, "a test").resolved()
+    del stored["old_rooms"]
+    (tmp_path / "config.json").write_text(json.dumps({**stored, FORMAT_KEY: 6}))
+    (tmp_path / "policy").mkdir()
+    assert build_settings(given, "a test", from_run=tmp_path).old_rooms
+
+
+GAME = "pz/NumberLine-v0"
+
+
+@pytest.mark.parametrize(("version", "learned"), [(7, False), (8, True)])
+def test_stored_verdict_keeps_its_test(tmp_path, version, learned):
+    rewards = {"before": [0] * 8, "random": [0] * 8, "after": [9] + [1] * 7}
+    stored = {player: {GAME: {"reward": values}} for player, values in rewards.items()}
+    stored |= {"format_version": version, "step": 1}
+    (tmp_path / "verdict.json").write_text(json.dumps(stored))
+    assert read_verdict(tmp_path).learned is learned
+
+
+@pytest.mark.parametrize(
+    ("kind", "added", "default"),
+    [
+        (store.EpisodeRecord, "imagined_steps", None),
+        (store.EpisodeRecord, "flaws", {}),
+        (store.CellResult, "training_cpu_seconds", 0.0),
+        (scores.Score, "training_cpu_seconds", None),
+    ],
+)
+def test_pickled_result_gains_the_new_fields(kind, added, default):
+    names = [field.name for field in fields(kind)]
+    result = kind.__new__(kind)
+    result.__setstate__(names[: names.index(added)])
+    assert getattr(result, added) == default
+    assert all(hasattr(result, name) for name in names)
+
+
+R3L = {"reflector": "model", "reflection_tokens": 1024}
+DISTILL = {"teacher_model": "tiny", "clip_low": 0.2}
+
+
+@pytest.mark.parametrize(
+    ("version", "stored", "today"),
+    [
+        (
+            None,
+            {"schedule": "plateau", "plateau_patience": 3, "kl_target": 0.01, "kl_horizon": 50},
+            {"schedule": 3, "kl_target": [0.01, 50]},
+        ),
+        (None, {"learner": {"loss": {"discount": 0.9}}}, {"learner": {"discount": 0.9}}),
+        (
+            None,
+            {"language": {"kind": "score", "reasoning": True}},
+            {"language": {"kind": "reason"}},
+        ),
+        (
+            None,
+            {"algorithm": "priorzero-ppo", "engine_seconds": 9, "use_llm_prior_in_mcts": False},
+            {"algorithm": "priorzero-ppo", "worker_seconds": 9, "root": {"mode": "off"}},
+        ),
+        (None, {"options": {"clipped": False}}, {"options": {"surrogate": "reinforce"}}),
+        (None, {"options": {"dynamic_sampling": False}}, {"options": {"max_rounds": 1}}),
+        (
+            None,
+            {"options": R3L | {"meta": "off", "meta_weight": 0.1}},
+            {"options": R3L | {"meta_weight": 0.0, "outcome": "report"}},
+        ),
+        (4, {"options": DISTILL}, {"options": DISTILL | {"divergence": "sampled"}}),
+        (
+            12,
+            {"options": R3L | {"defaults": "released", "outcome": "game"}},
+            {"options": R3L | {"outcome": "game"}},
+        ),
+        (12, {"options": {"overlong_limit": 10**9}}, {"options": {"overlong_factor": 0.0}}),
+        (
+            12,
+            {"agent": "pz_agents.explore:Explorer"},
+            {"agent": "pz_agents.baselines.explore:Explorer"},
+        ),
+        (12, {"inherit_heads": False, "tuning": {"seek_wins": True}}, {"tuning": {}}),
+    ],
+)
+def test_stored_settings_get_todays_names(version, stored, today):
+    before = copy.deepcopy(stored)
+    assert upgrade_settings(stored, version) == today
+    assert stored == before
+    assert upgrade_settings(today, version) == today
+
+
+def test_old_config_starts_a_new_run(tmp_path):
+    today = build_settings({"algorithm": "r3l", "env": LINE}, "a test").resolved()
+    stored = today | {FORMAT_KEY: 12, "options": today["options"] | {"defaults": "released"}}
+    (path := tmp_path / "config.json").write_text(json.dumps(stored))
+    assert build_settings(read_config(path), "a test").resolved() == today
+
+
+@pytest.mark.parametrize("instruction", [None, "Win."])
+def test_replay_without_observations_gets_them_from_its_states(instruction):
+    state = state_text("Win.\nA hall." if instruction else "A hall.", ["north"])
+    assert upgrade_observations([state], instruction) == ("A hall.",)
