@@ -158,11 +158,6 @@ def _select(table: Table, split: Split) -> Selection[Entry]:
     return select_split(table.entries, table.keys, split)
 
 
-def read_rows(source: DataSource) -> list[dict[str, Any]]:
-    """Return all usable rows of a data set with their columns; raises as ``select_rows`` does."""
-    return [entry.unpack() for entry in select_rows(source, "all")[1].items]
-
-
 @locked_cache(16)
 def _read_table(files: Source, source: DataSource, purpose: Purpose) -> Table:
     """Read a data set; without its passages and options if only those cannot be read.

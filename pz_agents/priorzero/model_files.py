@@ -6,7 +6,7 @@ from pathlib import Path
 
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model
-from pz_agents.models.weights.adapters import ADAPTER_CONFIG
+from pz_agents.models.files.folders import ADAPTER_CONFIG
 from pz_agents.training import checkpoint
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.weights_once import clone_tree

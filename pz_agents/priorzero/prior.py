@@ -43,15 +43,11 @@ from pz_agents.policy_records.play import BARE_TEMPLATE
 from pz_agents.priorzero._prompts import LABEL as LABEL
 from pz_agents.priorzero._prompts import REASONING as REASONING
 from pz_agents.priorzero._prompts import fit_transcript, recent_turns, show_forms, transcript_lines
-from pz_agents.priorzero._prompts import messages_of as messages_of
 from pz_agents.priorzero._prompts import prompt_ids as prompt_ids
-from pz_agents.priorzero._prompts import shorten as shorten
 from pz_agents.priorzero._ranked_lists import read_listed_commands
 from pz_agents.priorzero._ranked_lists import read_ranking as read_ranking
 from pz_agents.priorzero.own_prompt import OwnPrompt, reads_transcripts
 from pz_agents.priorzero.prior_settings import AUTO as AUTO
-from pz_agents.priorzero.prior_settings import LEARNED as LEARNED
-from pz_agents.priorzero.prior_settings import RANDOM_WEIGHTS as RANDOM_WEIGHTS
 from pz_agents.priorzero.prior_settings import SCORING
 from pz_agents.priorzero.prior_settings import LanguageSettings as LanguageSettings
 from pz_agents.priorzero.served import IsReadable, ServedModel, is_served

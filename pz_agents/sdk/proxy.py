@@ -31,8 +31,6 @@ from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel
 from pz_agents.rollout.request_log import POLICY
 from pz_agents.sdk.exchanges import RequestLog, find_failure, policy_calls
 from pz_agents.sdk.recording import Sampling
-from pz_agents.sdk.recording import all_samples as all_samples
-from pz_agents.sdk.recording import recorded_action as recorded_action
 from pz_agents.serving.api import ApiError, Call
 from pz_agents.serving.backend import Backend
 from pz_agents.serving.server import ModelServer

@@ -7,18 +7,14 @@ algorithms, so a row may mix them. Built-in matrices are the files in ``pz_bench
 """
 
 from pz_bench.matrix.expansion import expand as expand
-from pz_bench.matrix.expansion import has_models as has_models
 from pz_bench.matrix.expansion import label_cells as label_cells
 from pz_bench.matrix.expansion import select as select
 from pz_bench.matrix.loading import BUILT_IN as BUILT_IN
-from pz_bench.matrix.loading import apply_override as apply_override
 from pz_bench.matrix.loading import load_matrix as load_matrix
 from pz_bench.matrix.loading import matrix_names as matrix_names
 from pz_bench.matrix.loading import parse_matrix as parse_matrix
 from pz_bench.matrix.schema import Adjust as Adjust
 from pz_bench.matrix.schema import Exclude as Exclude
 from pz_bench.matrix.schema import FurtherPlayer as FurtherPlayer
-from pz_bench.matrix.schema import FurtherTests as FurtherTests
 from pz_bench.matrix.schema import Matrix as Matrix
 from pz_bench.matrix.schema import Row as Row
-from pz_bench.matrix.schema import SeededSettings as SeededSettings

@@ -36,7 +36,6 @@ from pz_bench.runner.allowance import Allowance, api_models, revoke_allowance
 from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, TRAINED
 from pz_bench.runner.estimates import disk_use
 from pz_bench.runner.job import Job as Job
-from pz_bench.runner.job import State as State
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
 from pz_bench.runner.metering import mark_fresh

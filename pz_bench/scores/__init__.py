@@ -11,7 +11,6 @@ was not run has no number at all.
 
 from pz_bench.scores.columns import COLUMNS as COLUMNS
 from pz_bench.scores.columns import IMPROVE as IMPROVE
-from pz_bench.scores.columns import Column as Column
 from pz_bench.scores.comparisons import Comparison as Comparison
 from pz_bench.scores.comparisons import ComparisonKind as ComparisonKind
 from pz_bench.scores.comparisons import compare as compare
@@ -25,7 +24,6 @@ from pz_bench.scores.instances import Metric as Metric
 from pz_bench.scores.instances import matrix as matrix
 from pz_bench.scores.instances import rounded as rounded
 from pz_bench.scores.instances import rounded_or_none as rounded_or_none
-from pz_bench.scores.summary import BEST_STEPS as BEST_STEPS
 from pz_bench.scores.summary import Score as Score
 from pz_bench.scores.summary import portable as portable
 from pz_bench.scores.summary import score as score

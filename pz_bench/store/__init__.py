@@ -41,7 +41,6 @@ from pz_bench.store.episodes import prompts_of as prompts_of
 from pz_bench.store.episodes import read_episodes as read_episodes
 from pz_bench.store.episodes import read_totals as read_totals
 from pz_bench.store.episodes import record as record
-from pz_bench.store.episodes import record_turn as record_turn
 from pz_bench.store.episodes import record_turns as record_turns
 from pz_bench.store.episodes import to_line as to_line
 from pz_bench.store.episodes import without_transcript as without_transcript

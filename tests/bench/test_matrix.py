@@ -3,7 +3,8 @@ import pytest
 from pz_agents.training.configure.remarks import list_remarks
 from pz_bench import matrix
 from pz_bench.cell import training_settings
-from pz_bench.matrix import Matrix, apply_override, expand, load_matrix
+from pz_bench.matrix import Matrix, expand, load_matrix
+from pz_bench.matrix.loading import apply_override
 from pz_bench.matrix.unused import list_unmatched_labels
 from pz_envs import catalog
 from pz_envs.errors import ConfigError

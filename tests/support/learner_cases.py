@@ -13,7 +13,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, Qwen2ForCausalLM
 from pz_agents.algorithms import grpo
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.learner.policy import PolicyUpdater
-from pz_agents.models._cpu.packed import LEAST_WIDTH
+from pz_agents.models._cpu import LEAST_WIDTH
 from pz_agents.training.settings import TrainSettings
 
 RECIPE = Recipe(layers=2, hidden=32, key_value_heads=1, feed_forward=32, context=128)

@@ -6,7 +6,6 @@ needs no GPU, so the machine may be one that is only described.
 A run is refused only if not even one turn fits. Where long episodes do not, the plan says so.
 """
 
-from pz_agents.learner.memory.footprint import LIBRARY_BYTES as LIBRARY_BYTES
 from pz_agents.learner.memory.footprint import OBSERVATION_TOKENS as OBSERVATION_TOKENS
 from pz_agents.learner.memory.footprint import PROMPT_TOKENS as PROMPT_TOKENS
 from pz_agents.learner.memory.footprint import USED_REPLY as USED_REPLY

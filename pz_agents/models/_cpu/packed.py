@@ -29,7 +29,6 @@ from pz_agents.types import Ids, shared_length
 ARCHITECTURES = ("llama", "qwen2", "qwen3", "smollm3")
 """Those that are tested to know of other tokens through attention and positions alone."""
 
-LEAST_WIDTH = _cpu.LEAST_WIDTH
 """Of the hidden states of a network that is no toy."""
 
 _SPARE = 256
@@ -48,7 +47,7 @@ def packs(network: Any) -> bool:
         and network.device.type == "cpu"
         and not any(getattr(part, "gradient_checkpointing", False) for part in network.modules())
         and network.config.model_type in ARCHITECTURES
-        and network.config.hidden_size >= LEAST_WIDTH
+        and network.config.hidden_size >= _cpu.LEAST_WIDTH
         and keeps_conversations(network)
     )
 

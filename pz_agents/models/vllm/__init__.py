@@ -39,7 +39,7 @@ from pz_agents.errors import EngineMissing, EngineStartError, ModelError
 from pz_agents.models import load_model, merge_adapter, model_folder, name_model, parse_name
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.template_arguments import split_arguments
-from pz_agents.models.files.folders import folder_label
+from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
 from pz_agents.models.network.architecture import context_of, kv_bytes_per_token
 from pz_agents.models.protocol import (
     Completion,
@@ -52,12 +52,7 @@ from pz_agents.models.protocol import (
 from pz_agents.models.vllm.engine_loop import EngineLoop
 from pz_agents.models.vllm.scoring import Scorer, add_trace_replay, gather_or_cancel
 from pz_agents.models.vllm.weight_names import WeightNames
-from pz_agents.models.weights.adapters import (
-    ADAPTER_CONFIG,
-    check_state,
-    differing_ties,
-    merged_state,
-)
+from pz_agents.models.weights.adapters import check_state, differing_ties, merged_state
 from pz_agents.models.weights.loading import base_folder, read_tokenizer
 from pz_agents.models.weights.reading import is_plain_lora, read_network
 from pz_agents.types import Finish, Ids, LogProbs

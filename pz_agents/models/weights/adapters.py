@@ -20,7 +20,6 @@ from torch import Tensor
 from transformers.pytorch_utils import Conv1D
 
 from pz_agents.errors import ModelError
-from pz_agents.models.files.folders import ADAPTER_CONFIG as ADAPTER_CONFIG
 from pz_agents.models.network.architecture import FAILURES
 from pz_envs.errors import require
 

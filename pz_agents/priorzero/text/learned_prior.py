@@ -26,7 +26,8 @@ from pz_agents.planner.prior import log_softmax_by_state
 from pz_agents.planner.reader.memory import State
 from pz_agents.planner.reader.tokens import join_tokens
 from pz_agents.planner.replay import Episode
-from pz_agents.priorzero.prior import RANDOM_WEIGHTS, LanguageSettings
+from pz_agents.priorzero.prior import LanguageSettings
+from pz_agents.priorzero.prior_settings import RANDOM_WEIGHTS
 from pz_agents.priorzero.text.encoder import Pair, TextEncoder
 from pz_agents.search.mcts import entropy, softmax
 from pz_agents.training._run_files import read_tensors, write_tensors

@@ -19,7 +19,7 @@ from pz_agents.config import parse_settings
 from pz_agents.data.env import DataEnv
 from pz_agents.data.mixture import ORDERED, Mixture, load_mixture
 from pz_agents.data.settings import DATA_ENV, DataSource
-from pz_agents.data.table import read_rows
+from pz_agents.data.table import select_rows
 from pz_agents.rollout import ExperienceStore
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_resumable
@@ -98,6 +98,10 @@ def test_a_seed_of_no_draw_takes_some_row_and_always_the_same(files):
 
 
 # Reading.
+
+
+def read_rows(source):
+    return [entry.unpack() for entry in select_rows(source, "all")[1].items]
 
 
 def test_a_parquet_file_and_a_jsonl_file_give_the_same_kind_of_rows(files):

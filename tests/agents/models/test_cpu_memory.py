@@ -10,7 +10,8 @@ from learner_cases import wide_network
 from tiny_recipe import tiny_tokenizer
 
 from pz_agents.errors import ModelError
-from pz_agents.learner.memory import LIBRARY_BYTES, Machine, plan_memory
+from pz_agents.learner.memory import Machine, plan_memory
+from pz_agents.learner.memory.footprint import LIBRARY_BYTES
 from pz_agents.models._trie_scores import Arithmetic, text_states
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.transformers import TransformersModel

@@ -12,12 +12,11 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero._prompts import drop_reply_format
+from pz_agents.priorzero._prompts import drop_reply_format, messages_of
 from pz_agents.priorzero.prior import (
     LanguagePrior,
     LanguageSettings,
     make_prior,
-    messages_of,
     prompt_ids,
     read_ranking,
 )

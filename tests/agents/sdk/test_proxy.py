@@ -24,7 +24,8 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import check_agent, load_agent, needs_model
-from pz_agents.sdk.proxy import RecordingProxy, all_samples, recorded_action
+from pz_agents.sdk.proxy import RecordingProxy
+from pz_agents.sdk.recording import all_samples, recorded_action
 from pz_agents.types import Trajectory
 from pz_envs.catalog import make_env
 
