@@ -84,11 +84,6 @@ class TaughtChat:
             rows.append(TaughtRow(ids, mask))
         return rows
 
-    @property
-    def trained_tokens(self) -> int:
-        """Number of tokens that are trained."""
-        return sum(len(turn.reply_ids) for turn in self.turns)
-
 
 def teach_chat(
     model: Any,

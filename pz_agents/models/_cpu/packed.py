@@ -29,8 +29,6 @@ from pz_agents.types import Ids, shared_length
 ARCHITECTURES = ("llama", "qwen2", "qwen3", "smollm3")
 """Those that are tested to know of other tokens through attention and positions alone."""
 
-"""Of the hidden states of a network that is no toy."""
-
 _SPARE = 256
 """Most tokens that a new buffer has room for beyond the need, so that it is seldom copied."""
 

@@ -59,7 +59,9 @@ def check_plain_chat(chat):
         assert official(chat, messages[: turn.number + 1]).startswith(ours[ours.index("Room o") :])
         assert turn.reply_ids[-1] == chat.end_of_turn_id
         assert read(chat, turn.prompt_ids, turn.reply_ids[:-1]) == messages[turn.number]["content"]
-    assert sum(row.mask.sum() for row in taught.rows) == taught.trained_tokens
+    assert sum(row.mask.sum() for row in taught.rows) == sum(
+        len(turn.reply_ids) for turn in taught.turns
+    )
 
 
 def check_thought(chat):
