@@ -27,6 +27,7 @@ from typing import Any
 from pz_envs.errors import ConfigError, DataError, InfraError, did_you_mean
 from pz_envs.families import DataFile, Dataset, TaskHashes, TaskSet
 from pz_envs.files import NoLocksError, locked, sha256_file, write_atomic
+from pz_envs.migrate import is_supplied_by_user
 
 _LARGE = 16 << 20
 _SETTLED_SECONDS = 1.0
@@ -162,6 +163,9 @@ def get(
     """
     dataset, files = dataset_for(name)
     folder = cache_dir() / "data" / dataset.folder
+    if len(files) > 1 and (root := os.environ.get("PZ_DATA")):
+        present = {path.name for path in Path(root, dataset.folder).expanduser().glob("*")}
+        files = tuple(file for file in files if not is_supplied_by_user(file.name, present))
     current = files[0]
 
     def on_file(file: DataFile) -> None:

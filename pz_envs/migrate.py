@@ -1,14 +1,23 @@
-"""Converts the snapshots of earlier releases to today's format.
+"""Reads the snapshots and data folders of earlier releases.
 
-Every function is pure, and only the method that restores that family's snapshots calls it.
+Every function is pure, and only the function that opens that kind of file calls it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from pz_envs._formats import FORMAT_KEY
+
+_SUPPLIED_BY_USERS = ("aime25", "olympiadbench")
+"""Up to format 7 these math sets had no download, and users put their own into ``PZ_DATA``."""
+
+
+def is_supplied_by_user(file: str, present: Collection[str]) -> bool:
+    """Return whether a download would replace or hide one of the user's ``present`` files."""
+    stem = file.partition(".")[0]
+    return stem in _SUPPLIED_BY_USERS and any(name.partition(".")[0] == stem for name in present)
 
 
 def upgrade_household(state: Mapping[str, Any], spots: Mapping[str, str]) -> Mapping[str, Any]:

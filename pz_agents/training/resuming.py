@@ -233,9 +233,11 @@ def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> 
         is_from_preset = then.is_preset or then.kind == "method"
         if not (is_from_preset and change.path[0] in RunSettings.model_fields):
             return True
+    if not stored.origins:
+        is_named = settings.origin_of("preset").kind == "user"
+        return is_named and settings.preset != stored.values.get("preset")
     if now.kind == "preset" and now.name not in _list_presets(stored.values, stored.origins):
-        # Without origins, a preset that the command only implies may have been the run's too.
-        return bool(stored.origins) or now.name in split_names(settings.preset)
+        return True
     if then.kind == "user":
         return change.path != ("steps",) or change.new > change.old
     if then.name == CPU and settings.origin_of("preset").kind != "user":

@@ -127,6 +127,6 @@ def test_train_leaves_the_process_fast(no_plots, request, tmp_path, monkeypatch)
     request.addfinalizer(partial(torch.set_num_threads, torch.get_num_threads()))
     torch.set_num_threads(2)
     _audit_hook.expect_users_code()
-    train(algorithm="drrn", env=GAME, preset="smoke", steps=1, out="run")
+    pz_agents.train(algorithm="drrn", env=GAME, preset="smoke", steps=1, out="run")
     assert torch.get_num_threads() == 2
     assert inspect.isbuiltin(_audit_hook._hook.func)

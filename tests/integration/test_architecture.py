@@ -18,7 +18,7 @@ ONLY_IN = {
 }
 LAYERS = (
     "runtime config cpu errors interrupt methods types _event_loop _interleave _user_code",
-    "sdk prompting rollout models serving protocols",
+    "sdk prompting rollout models serving protocols migrate",
     "algorithms data policy_records",
     "training learner cluster",
     "llm_rl experience",
@@ -97,8 +97,6 @@ def test_folders_import_each_other_in_one_direction():
     for path in SOURCES:
         module = relative(path).removesuffix(".py").replace("/", ".")
         rooms.setdefault(room(module), set()).update(rooms_imported(path))
-    # The forwarding of old names reaches into every folder.
-    rooms = {name: imported for name, imported in rooms.items() if not name.endswith("._legacy")}
     for name, imported in rooms.items():
         imported &= rooms.keys() - {name}
     order = list(graphlib.TopologicalSorter(rooms).static_order())  # raises CycleError
@@ -139,10 +137,8 @@ def layer_of(name: str) -> int:
 def test_a_layer_imports_only_itself_and_those_below():
     for path in (ROOT / "pz_agents").rglob("*.py"):
         name = relative(path).split("/")[1].removesuffix(".py")
-        if name == "_legacy":
-            continue
         layer = layer_of("cli" if path.name == "cli.py" else name)
-        for imported in set(rooms_imported(path)) - {"pz_agents._legacy"}:
+        for imported in rooms_imported(path):
             package, _, other = imported.partition(".")
             if package == "pz_agents" and other:
                 assert layer_of(other) <= layer, f"{relative(path)} imports {imported}"
@@ -163,7 +159,7 @@ def test_world_models_stay_apart(folder, others):
 
 def test_nothing_imports_baselines():
     for path in SOURCES:
-        if room(module_of(path)) not in ("pz_agents.baselines", "pz_agents._legacy"):
+        if room(module_of(path)) != "pz_agents.baselines":
             assert "pz_agents.baselines" not in rooms_imported(path), path
 
 
@@ -197,10 +193,7 @@ PROCESS_WIDE = {
         pz_envs/jericho/engine.py pz_envs/jericho/probe.py
     """,
     r"addaudithook": "pz_agents/sdk/dry_run.py pz_bench/cell/contents.py pz_envs/_audit_hook.py",
-    r"meta_path|path_hooks|__import__ ?=": """
-        pz_agents/_legacy/__init__.py pz_envs/_legacy/__init__.py pz_envs/_legacy/forwarding.py
-        pz_envs/user_modules.py
-    """,
+    r"meta_path|path_hooks|__import__ ?=": "pz_envs/user_modules.py",
     r"\bgc\.(disable|enable|freeze|unfreeze|set_)|from gc ": """
         pz_agents/cli.py pz_agents/runtime/_interface.py pz_agents/sdk/_fork_server.py
         pz_agents/sdk/dry_run.py pz_bench/cli.py pz_bench/runner/cell_process.py pz_envs/cli.py

@@ -178,16 +178,6 @@ def test_callbacks_hear_of_checkpoints_and_evaluations_and_can_stop_there(micro,
     assert not list(tmp_path.glob("checkpoint-*"))
 
 
-def test_a_run_that_began_with_the_earlier_bounds_resumes_with_them(micro, tmp_path, caplog):
-    args = arguments(tmp_path, epsilon=0.05, max_steps=2)
-    given = {"env": ENV, "max_turns": 1, "verdict_episodes": 0}
-    EpisodeTrainer(micro, args, callbacks=[Seen(1)], options={"clip_high": 0.2}, **given).train()
-    trainer = EpisodeTrainer(micro, args, **given)
-    assert trainer.train().global_step == 2
-    assert trainer.updater.loss.keywords["options"].clip_high == 0.2
-    assert "that it began with" in caplog.text
-
-
 def test_a_loaded_model_is_trained_with_the_adapter_that_was_asked_for(micro, tmp_path):
     loaded = AutoModelForCausalLM.from_pretrained(micro)
     before = {name: tensor.clone() for name, tensor in loaded.state_dict().items()}

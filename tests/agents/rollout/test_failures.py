@@ -260,8 +260,8 @@ LINE = "pz/NumberLine-v0"
 
 
 class Raising:
-    def __init__(self, error=None, price: float = 0.0):
-        self.error, self.price = error, price
+    def __init__(self, error):
+        self.error = error
 
     def act(self, turns):
         raise self.error

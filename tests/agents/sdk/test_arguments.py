@@ -43,6 +43,14 @@ def test_a_constructor_that_fails_names_the_argument():
         load_agent("templated", model=load_model("scripted:a"), kwargs={"max_new_tokens": "many"})
 
 
+class Priced:
+    def __init__(self, price: float = 0.0):
+        self.price = price
+
+    def act(self, turns):
+        return []
+
+
 def test_an_argument_that_is_no_text_reaches_the_agent_as_given():
     price = Decimal("0.1")
-    assert load_agent(f"{__name__}:Raising", kwargs={"price": price}).price is price
+    assert load_agent(f"{__name__}:Priced", kwargs={"price": price}).price is price

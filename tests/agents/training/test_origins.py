@@ -48,7 +48,7 @@ def test_why_prints_each_value_with_its_origin():
         (f"{LINE} --preset auto", "algorithm = planner (default of auto)"),
         (f"{LINE} --algorithm sft --model a/b-8b", "learning_rate = 1e-05 (the model's size)"),
         (f"{LINE} --env pz/Sokoban-v0", "envs.0.max_turns = 50 (follows from other settings)"),
-        (f"{LINE} --set kl_reward=0.1", "options.beta = 0.0 (follows from"),
+        (f"{LINE} --algorithm dapo --set reward_model=m", "options.max_rounds = 1 (follows from"),
         (f"{PRIORZERO} --model mini", "language.model = mini (given)"),
         (f"{PRIORZERO} --set overlap=true", "off_policy = 1 (follows from other settings)"),
         ("--from played", "temperature = 0.5 (the model's play record)"),

@@ -126,9 +126,7 @@ def test_each_trainer_trains_on_with_its_own_rates(algorithm, retune, caplog):
         ("", "--set env_kwargs.max_position=9", "`env_kwargs.max_position` was None"),
         ("", "--model mini", "`model` was 'tiny'"),
         ("", "--preset gpu-lora", "`learning_rate` was 0.00015"),
-        ("--preset smoke", "", "`group_size` was 2"),
         ("--algorithm dapo", "", "`algorithm` was 'dapo'"),
-        ("--algorithm sft --steps 2", "--algorithm sft", "`steps` was 2"),
         ("--algorithm unizero", "--algorithm unizero --preset standard", "`branching` was 6"),
         ("--algorithm unizero --steps 2", "--algorithm unizero", "`branching` was 20"),
         (
@@ -143,6 +141,22 @@ def test_a_changed_command_is_refused_by_its_change(then, now, named, has_origin
     retune()
     with pytest.raises(ConfigError, match=named):
         resume(now)
+
+
+@pytest.mark.parametrize(
+    ("then", "now", "name"),
+    [
+        ("--preset smoke", "", "group_size"),
+        ("--algorithm sft --steps 2", "--algorithm sft", "steps"),
+    ],
+)
+def test_dropped_flag_is_refused_only_where_origins_are_known(then, now, name):
+    began = build(f"--env {LINE} {then}")
+    store(began)
+    with pytest.raises(ConfigError, match=f"`{name}` was 2"):
+        resume(now)
+    store(began, has_origins=False)
+    assert getattr(resume(now), name) == 2
 
 
 def test_a_setting_that_is_left_out_later_is_refused_also_after_a_resume_by_the_folder():
