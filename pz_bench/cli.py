@@ -22,7 +22,6 @@ import typer
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
-from pz_bench._legacy.cli import add_old_commands, add_old_status_keys
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
 from pz_bench.commands.options import examples
@@ -144,8 +143,7 @@ def run(
     context.with_resource(assume_gpus(gpus))
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
-        as_run=as_run,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, as_run=as_run,
     )  # fmt: skip
     chosen = selection.matrix
     out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
@@ -158,20 +156,8 @@ def run(
     warn(notes.list_stale(cells))
     warn(notes.list_problems(runs, cells))
     if as_json:
-        names = (
-            "id",
-            "state",
-            "reason",
-            "command",
-            "changed",
-            "stale",
-            "outdated",
-            "other_defaults",
-        )
-        listed = [
-            {"title": cell.spec._json_title(cell.title)} | {n: getattr(cell, n) for n in names}
-            for cell in cells
-        ]
+        names = ("title", "id", "state", "reason", "command", "changed", "stale", "other_defaults")
+        listed = [{name: getattr(cell, name) for name in names} for cell in cells]
         print_json(
             {"suite": chosen.name, "cells": listed, "written": written, "problems": problems}
         )
@@ -223,7 +209,7 @@ def plan(
     context.with_resource(assume_gpus(gpus))
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price, runs=runs, as_run=as_run,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, as_run=as_run,
     )  # fmt: skip
     print_plan(
         selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json, gpus=gpus,
@@ -382,7 +368,7 @@ def status(
         while True:
             cells = listing.list_cells(runs, suite)
             if as_json:
-                print_json(add_old_status_keys(listing.as_data(runs, cells)))
+                print_json(listing.as_data(runs, cells))
             elif not cells:
                 say(f"{runs} holds no cell yet; pz-bench run --matrix starts some")
             elif live is None:
@@ -610,9 +596,6 @@ def init_agent(
     for file in files:
         say(f"written: {file}")
     say(f"next: cd {files[0].parent} && pytest")
-
-
-add_old_commands(app)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -203,7 +203,7 @@ def run(
     selection = read_options(
         matrix=_plain(matrix, store_folder), agents=names(algorithms), envs=names(environments),
         data=None, episodes=None, models=names(models), seeds=None, overrides=names(overrides),
-        suite=suite, prices=None, runs=store_folder,
+        suite=suite, prices=None,
     )  # fmt: skip
     console = Console(force_jupyter=False, force_terminal=False, quiet=not progress)
     name = selection.matrix.name

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.data import QUESTIONS_ENV
@@ -34,18 +34,21 @@ from pz_bench.cell.training import plays_trained_in_program
 from pz_envs._records.splits import SPLIT_RULE
 from pz_envs._version import version_key
 from pz_envs.catalog import find, find_family
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, PzError
+from pz_envs.foreign import PARTNERS
 from pz_envs.jericho.games import MIT_ZORK1
 
 _LONG_PROMPT = 3000
 """The mean tokens of prompts that grow until they fill a context of 8,192, at least."""
+
+_ADAPTER_TASK = re.compile(r"[0-9a-f]+")
+"""The name that a task of a Gymnasium game had: its seed, or a hash of its texts."""
 
 
 class Effect(Enum):
     """What a change means for the cells that were measured before it."""
 
     MARK = "Ranked, with a warning"
-    EVALUATE = "Ranked, with a warning; `--fresh outdated` evaluates them again"
     UNRANK = "Not ranked until `--fresh` measures them again"
     NEW_ID = "Measured again"
     OTHER_TASKS = "Measured again; they stay in the table, apart"
@@ -69,15 +72,13 @@ class _Stored(Protocol):
     @property
     def changes(self) -> Sequence[str]: ...
     @property
-    def findings(self) -> Sequence[str]: ...
-    @property
     def warnings(self) -> Sequence[str]: ...
     @property
     def play(self) -> Mapping[str, Any]: ...
 
 
 class Change(NamedTuple):
-    """One row of the table. Without a test, ``_legacy/old_cells.py`` finds its cells.
+    """One row of the table. Without a test, it affects the cells that have stored its name.
 
     Attributes:
         name: stands in ids and in stores, so it never changes.
@@ -139,7 +140,7 @@ def _affects(change: Change, cell: _Stored) -> bool:
         return False
     if change.name in GRADING and not is_before(cell.regraded, change.release):
         return False
-    return change.stored(cell) if change.stored else change.name in cell.findings
+    return change.stored is not None and change.stored(cell)
 
 
 def _has_corrected_prior(settings: Any) -> bool:
@@ -193,6 +194,67 @@ def _was_played_unsplit(cell: _Stored) -> bool:
     # A file that is too small to split is still played whole.
     files = played_files({**row.kwargs, **row.eval_kwargs, **cell.spec.env_kwargs})
     return bool(SPLIT_RULE.keys() & files.keys())
+
+
+def _find_agent(cell: _Stored) -> str:
+    """Return the agent that played a cell; empty for a cell without settings in its identity."""
+    if "spec" not in cell.identity:
+        return ""
+    return str(cell.spec.train.get("agent", "")) if cell.spec.is_trained else cell.spec.algorithm
+
+
+def _may_have_ignored_training(cell: _Stored) -> bool:
+    """Return whether a trained language model played, and no record says how."""
+    model = cell.spec.model
+    if model is None or cell.play or not cell.episodes or "spec" not in cell.identity:
+        return False
+    with suppress(PzError):  # the run is damaged
+        return cell.spec.is_trained or read_run_settings(model) is not None
+    return True
+
+
+def _find_arena_fault(cell: _Stored) -> Literal["rewards", "cut", "last-line"] | None:
+    """Return the worst that 0.5.0 did wrong in a cell of a TextArena game."""
+    spec = cell.spec
+    if "spec" not in cell.identity or not spec.env.startswith(("pz/", "pz_envs:", "textarena:")):
+        return None
+    try:
+        row = find(spec.env)
+    except PzError:  # the game is of a package that is not installed here
+        return "rewards" if spec.env.startswith("textarena:") else None
+    if row.entry_point != PARTNERS["textarena"]:
+        return None
+    game = row.kwargs["name"]
+    if not game.startswith(("TicTacToe", "ConnectFour")):
+        if row.family != "textarena" or game.startswith("2048"):
+            return "rewards"
+        if spec.max_turns < row.max_turns:
+            return "cut"
+    return "last-line" if spec.model and not cell.play.get("choose") else None
+
+
+def _played_users_game(cell: _Stored) -> bool:
+    """Return whether a cell's game is named by its code, or by an id of Gymnasium's registry."""
+    known = ("pz/", "pz_envs:", "pz_bench.", *(f"{partner}:" for partner in PARTNERS))
+    return "spec" in cell.identity and not cell.spec.env.startswith(known)
+
+
+def _may_be_text_env(cell: _Stored) -> bool:
+    """Return whether a game is named as a class, and pz's adapter has named none of its tasks."""
+    is_class = re.search(r":[A-Z]\w*$", cell.spec.env) is not None
+    return is_class and not any(_ADAPTER_TASK.fullmatch(e.task_id) for e in cell.episodes)
+
+
+def _had_users_tools(cell: _Stored) -> bool:
+    kwargs = {**cell.spec.train.get("agent_kwargs", {}), **cell.spec.agent_kwargs}
+    return _find_agent(cell) == "tools" and bool(kwargs.get("tools"))
+
+
+def _asked_by_itself(cell: _Stored) -> bool:
+    """Return whether a user's command or function had a model, so that it may be a program."""
+    agent = _find_agent(cell)
+    is_program = command_prefix(agent) or re.search(r":[a-z_][\w.]*$", agent)
+    return cell.spec.model is not None and bool(is_program)
 
 
 def _is_silent_program(cell: _Stored) -> bool:
@@ -418,7 +480,7 @@ def _may_have_mixed_episodes(cell: _Stored) -> bool:
     return len([episode for episode in cell.episodes if episode.turns > 1]) > 1
 
 
-MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
+MARK, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
 # fmt: off
@@ -433,8 +495,9 @@ CHANGES = (
            "Jericho's `fast` lists had other commands",
            stored=lambda cell: "spec" in cell.identity
            and cell.spec.env_kwargs.get("admissible_mode") == "fast"),
-    Change("play-as-trained", "0.3.0", EVALUATE,
-           "a trained model did not play with the settings of its training"),
+    Change("play-as-trained", "0.3.0", MARK,
+           "a trained model did not play with the settings of its training",
+           stored=_may_have_ignored_training),
     Change("graphgpo-epsilon", "0.4.0", NEW_ID,
            "GraphGPO did not add its authors' epsilon to the deviation, 1e-6",
            training=lambda run: base_name(run.algorithm) == "graphgpo"),
@@ -462,10 +525,19 @@ CHANGES = (
            "a taught model did not get the lessons of the planner's policy head",
            training=lambda run: run.algorithm == "priorzero-planner"
            and run.language_learner is not None),
-    Change("arena-rewards", "0.6.0", UNRANK, "TextArena's rewards and tasks were not corrected"),
-    Change("arena-cut", "0.6.0", UNRANK, "a game that the turn limit cut got no partial credit"),
+    Change("arena-rewards", "0.6.0", UNRANK, "TextArena's rewards and tasks were not corrected",
+           stored=lambda cell: _find_arena_fault(cell) == "rewards"),
+    Change("arena-cut", "0.6.0", UNRANK, "a game that the turn limit cut got no partial credit",
+           stored=lambda cell: _find_arena_fault(cell) == "cut"),
     Change("arena-last-line", "0.6.0", UNRANK,
-           "only the last line of an untagged reply was searched for a move"),
+           "only the last line of an untagged reply was searched for a move",
+           stored=lambda cell: _find_arena_fault(cell) == "last-line"),
+    Change("gymnasium-games", "0.6.0", UNRANK,
+           "a Gymnasium game's wrappers, actions or wins could be mishandled",
+           stored=lambda cell: _played_users_game(cell) and not _may_be_text_env(cell)),
+    Change("wrapper-class", "0.6.0", MARK,
+           "a game's class, unless it is a TextEnv, could be played without its wrappers or wins",
+           stored=lambda cell: _played_users_game(cell) and _may_be_text_env(cell)),
     Change("wrapped-split", "0.6.0", UNRANK,
            "the wrapped game played the same split in training and evaluation"),
     Change("action-wrappers", "0.6.0", UNRANK, "action wrappers got whole replies"),
@@ -473,19 +545,26 @@ CHANGES = (
            "the rendering or the names of the actions left out a wrapper"),
     Change("toy-goal", "0.6.0", UNRANK, "reaching the goal was no win"),
     Change("text-actions", "0.6.0", UNRANK, "the game takes text, and was sent numbers"),
-    Change("decorated-tools", "0.6.0", UNRANK, "decorated tools were not offered"),
+    Change("decorated-tools", "0.6.0", UNRANK, "decorated tools were not offered, if it has any",
+           stored=_had_users_tools),
     Change("hidden-refusals", "0.6.0", UNRANK, "turns without a reply of the model were scored",
            stored=_hides_refusals),
     Change("is-success", "0.6.0", MARK, "`is_success` was not read"),
     Change("empty-replies", "0.6.0", MARK,
-           "empty replies were scored, though a content filter may have withheld them"),
+           "empty replies were scored, though a content filter may have withheld them",
+           stored=lambda cell: _asked_by_itself(cell) and str(cell.spec.model).startswith("openai:")
+           and any(episode.invalid for episode in cell.episodes)),
     Change("request-fields", "0.6.0", MARK,
-           "a program's `tool_choice`, `response_format` and the like did not reach the model"),
-    Change("text-parts", "0.6.0", MARK, "the text parts of a program's message were run together"),
+           "a program's `tool_choice`, `response_format` and the like did not reach the model",
+           stored=_asked_by_itself),
+    Change("text-parts", "0.6.0", MARK,
+           "the text parts of a program's message were run together, if it has several",
+           stored=_asked_by_itself),
     Change("no-call", "0.6.0", MARK, "nothing said that a program made no call to the model",
            stored=_is_silent_program),
     Change("untracked-files", "0.6.0", MARK,
-           "the files that a program reads were not tracked, so they may have changed since"),
+           "the files that a program reads were not tracked, so they may have changed since",
+           stored=lambda cell: bool(command_prefix(_find_agent(cell)))),
     Change("stop-in-thought", "0.7.0", MARK, "stop texts also ended a model's thought",
            stored=lambda cell: bool(cell.spec.protocol.get("prompt", {}).get("stop"))
            and not any(episode.score for episode in cell.episodes)),

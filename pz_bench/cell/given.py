@@ -119,6 +119,19 @@ def list_differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str
     return [_describe(key, before.get(key), now.get(key)) for key in keys]
 
 
+def list_given_differences(
+    old: Spec, old_parts: Identity, old_given: Mapping[str, Any], new: Spec, parts: Identity
+) -> list[str]:
+    """Return a phrase for each setting that the user gave one of two cells, and not both alike."""
+    given = list_given(new, parts)
+    written = ({**old_given, **write_out(old, old_parts)}, given | write_out(new, parts))
+    keys = {key for values in (old_given, given) for key, _ in flatten_settings(values)}
+    keys -= {"algorithm", "env"}  # a path has many spellings; the inputs tell its code apart
+    before, now = (dict(flatten_settings(drop_transport(values))) for values in written)
+    changed = (key for key in sorted(keys) if before.get(key) != now.get(key))
+    return [_describe(f"spec.{key}", before.get(key), now.get(key)) for key in changed]
+
+
 def join_differences(phrases: list[str]) -> str:
     """Return the first few of ``list_differences`` in one line."""
     more = len(phrases) - _SHOWN_DIFFERENCES

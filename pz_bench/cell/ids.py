@@ -24,7 +24,6 @@ from pz_agents.models import change_folder, model_identity
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import complete_name, installed_agent
 from pz_agents.training import checkpoint
-from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
 from pz_bench.cell.changes import find_corrections
 from pz_bench.cell.contents import (
     PZ_CODE,
@@ -46,7 +45,7 @@ from pz_bench.cell.training import (
     training_settings,
 )
 from pz_envs._data_identity import replace_copies
-from pz_envs._version import PACKAGES, hash_packages
+from pz_envs._version import hash_packages
 from pz_envs.catalog import engine_module, find, rows
 from pz_envs.datasets import hash_content
 from pz_envs.seeding import evaluation_seed
@@ -136,9 +135,7 @@ def _hash_arguments(env: str, env_kwargs: Mapping[str, Any]) -> dict[str, Any]:
 
 def _training(spec: Spec) -> tuple[dict[str, Any], list[str]]:
     """Return what of the training settings can change a weight, and the environments it plays."""
-    training = training_settings(spec)
-    settings = training.identity()
-    drop_new_defaults(settings, training)
+    settings = training_settings(spec).identity()
     env_kwargs = _hash_arguments(spec.env, settings.pop("env_kwargs"))
     read = {key: value for key, value in settings.items() if key not in decided_settings(spec)}
     played = {spec.env, *({row.id for row in rows()} & set(texts_in(read)))}
@@ -209,4 +206,4 @@ def _versions(env_id: str, with_model: bool, trained: bool) -> Mapping[str, str]
     for package in packages:
         with contextlib.suppress(importlib.metadata.PackageNotFoundError):
             versions[package] = importlib.metadata.version(package)
-    return dict.fromkeys(PACKAGES, ID_VERSION) | versions
+    return versions

@@ -221,11 +221,6 @@ class Spec(CellSettings):
             return source
         return source.model_copy(update=changes)._with_filled(Filled(source._filled.limits))
 
-    def __setstate__(self, state: dict[Any, Any]) -> None:
-        """Read a pickle; those up to 0.6.0 have no private attributes."""
-        private = state.get("__pydantic_private__") or {"_filled": Filled()}
-        super().__setstate__({**state, "__pydantic_private__": private})
-
     def _with_filled(self, filled: Filled) -> Self:
         spec = self.model_copy()
         spec._filled = filled
@@ -333,12 +328,6 @@ class Spec(CellSettings):
     def _shown_player(self) -> str:
         """The method with its model and presets."""
         return self._who(self.method, self._other_presets)
-
-    def _json_title(self, title: str) -> str:
-        """Return ``title`` with the trainer's name and all presets, as programs have read it."""
-        return title.replace(
-            self._shown_player, self._who(self.player, self.train.get("preset")), 1
-        )
 
     def _who(self, name: str, presets: str | None) -> str:
         model = f" {short_model(self._named_model)}" if self._named_model else ""

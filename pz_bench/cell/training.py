@@ -47,6 +47,38 @@ def training_settings(spec: Spec) -> Any:
     return settings
 
 
+def align_training(stored: Mapping[str, Any], today: Mapping[str, Any], spec: Spec) -> Any:
+    """Return a stored identity's training settings with the keys that today's has.
+
+    A setting that one of them lacks has its default there. One that pz no longer has is left out.
+    """
+    if stored == today or not (stored and today):
+        return stored
+    settings = training_settings(spec)
+    aligned = _align_section(stored, today, settings)
+    if "options" in today and uses_model(spec.algorithm):
+        defaults = algorithms.load_algorithm(spec.algorithm).defaults.model_dump(mode="json")
+        old, new = (defaults | train.get("options", {}) for train in (stored, today))
+        changed = {name: value for name, value in old.items() if value != new.get(name)}
+        aligned["options"] = {**today["options"], **changed}
+    return aligned
+
+
+def _align_section(stored: Any, today: Any, section: Any) -> Any:
+    if isinstance(section, tuple) and isinstance(stored, list) and len(stored) == len(section):
+        return list(map(_align_section, stored, today, section))
+    if not (isinstance(section, pydantic.BaseModel) and isinstance(stored, Mapping)):
+        return stored
+    aligned = {}
+    for name, value in today.items():
+        field, part = type(section).model_fields[name], getattr(section, name)
+        if name in stored:
+            aligned[name] = _align_section(stored[name], value, part)
+        elif part == field.get_default(call_default_factory=True):
+            aligned[name] = value
+    return aligned
+
+
 def _starting_record(spec: Spec) -> PlayRecord:
     """Return how the model that a cell's training starts from plays.
 

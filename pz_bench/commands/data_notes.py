@@ -60,7 +60,7 @@ def list_missing_data(selection: Selection, jobs: Sequence[Job]) -> Iterator[str
         heading = headings.get(tasks) or find(spec.env).title
         lacks[heading] = lacks.get(heading) or find_lack(spec)
     has_same_tasks = all(text.startswith(("seeds=", "models=")) for text in selection.overrides)
-    has_table = not selection.is_old and find_published_store(selection.trainings_of) is not None
+    has_table = find_published_store(selection.trainings_of) is not None
     is_published = has_same_tasks and has_table
     if is_published or any(lacks.values()):
         yield from describe_lacks(lacks, is_published=is_published)

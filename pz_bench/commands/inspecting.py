@@ -11,7 +11,6 @@ from typing import Annotated
 
 import typer
 
-from pz_bench._legacy.cli import add_old_compare_keys
 from pz_bench.commands import options
 from pz_bench.commands.printing import open_console, print_json, say, warn
 
@@ -56,7 +55,7 @@ def compare(
             f"table: pz-bench run {shlex.join(['-a', run, '-a', other])}\n{error}"
         ) from None
     if as_json:
-        print_json(add_old_compare_keys(asdict(compared)))
+        print_json(asdict(compared))
         return
     title = f"A: {compared.left}   B: {compared.right}   (percent)"
     open_console().print(fit_table(title, comparing.table(compared), always=5))

@@ -168,7 +168,7 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
         )
     for change in CHANGES:
         count = sum(change.name in job.changes for job in done)
-        if count and change.effect is not Effect.EVALUATE:
+        if count:
             state = "not ranked" if change.effect is Effect.UNRANK else "kept with a warning"
             yield (
                 f"{count} of {len(jobs)} cells are {state}: in their release, "
@@ -183,13 +183,6 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
         yield (
             f"{len(kept)} of {len(jobs)} cells are kept, though libraries have changed: "
             f"{kept[0].other_versions}. --fresh measures a cell again"
-        )
-    if outdated := [job for job in done if job.outdated]:
-        more = f" and {len(outdated) - 1} more" if outdated[1:] else ""
-        yield (
-            f"outdated: {outdated[0].title}{more}: an earlier release evaluated it without "
-            f"{outdated[0].outdated} of its training. To evaluate again and keep the training: "
-            "the same command with --fresh outdated"
         )
 
 

@@ -140,8 +140,6 @@ def as_data(runs: Path, entries: Sequence[Entry]) -> dict[str, Any]:
     names = [field.name for field in fields(CellStatus)]
     cells = (read_status(runs, entry) for entry in entries)
     rows = [{name: getattr(cell, name) for name in names} for cell in cells]
-    for row, (listed, *_) in zip(rows, entries, strict=True):
-        row["title"] = listed.spec._json_title(row["title"])
     return {"suites": _counts(entries), "cells": rows}
 
 

@@ -4,30 +4,33 @@ from __future__ import annotations
 
 import contextlib
 import shlex
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from pz_agents.models.transport import drop_transport
+from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity, short_model
 from pz_bench.cell.changes import CHANGES, Effect, find_change, is_before, list_changes, task_set
+from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import (
     PARENTS,
     REVISION,
     join_differences,
     list_differences,
+    list_given_differences,
     list_inputs,
-    list_libraries,
 )
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.outline import list_code
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner import Job, unavailable
 from pz_bench.runner.lookup import (
+    add_episodes,
     as_outlined,
     compare_with_today,
-    examine,
     pair_with_today,
     read_cells,
 )
@@ -45,7 +48,9 @@ def table_key(spec: CellSpec) -> tuple[str, str, str, int]:
 
 
 def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = ()) -> None:
-    """Set ``changed`` of each pending job that follows a finished cell with another id.
+    """Set ``changed`` of each pending job that follows a cell with another id.
+
+    That cell is finished, or its training has a checkpoint.
 
     Args:
         runs: the store.
@@ -59,20 +64,30 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
     pending = [job for job in jobs if job.state == "owed" and job.changed is None]
     if not pending:
         return
-    finished: dict[tuple[str, str, str, int], list[store.CellResult]] = {}
+    stored: dict[tuple[str, str, str, int], list[store.CellResult]] = {}
     for cell in read_cells(runs, skipped={job.id for job in jobs}):
-        if cell.status == "done":
-            finished.setdefault(table_key(cell.spec), []).append(cell)
+        if cell.status == "done" or _has_begun_training(store.cell_folder(runs, cell.id)):
+            stored.setdefault(table_key(cell.spec), []).append(cell)
     files = FileChanges(runs)
     for job in pending:
         candidates = [
-            (bool(task_set(cell)), cell.id not in listed, _list_causes(runs, files, cell, job))
-            for cell in finished.get(table_key(job.spec), ())
+            (cell, _list_causes(runs, files, cell, job))
+            for cell in stored.get(table_key(job.spec), ())
             if cell.id in listed or cell.spec.slot[-1] == job.spec.slot[-1]
         ]
         if candidates:
-            changes = min(candidates, key=lambda item: (*item[:2], len(item[2])))[2]
-            job.changed = join_differences(changes)
+            cell, causes = min(
+                candidates,
+                key=lambda item: (bool(task_set(item[0])), item[0].id not in listed, len(item[1])),
+            )
+            job.changed = join_differences(causes)
+            if cell.status != "done":
+                folder = store.cell_folder(runs, cell.id)
+                job.changed += f" (the unfinished cell in {folder} is not continued)"
+
+
+def _has_begun_training(folder: Path) -> bool:
+    return store.has_trained(folder) or checkpoint.last_step(folder / store.TRAIN) > 0
 
 
 def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Job) -> list[str]:
@@ -85,11 +100,20 @@ def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Jo
     if job.outline and (record := read_record(store.cell_folder(runs, cell.id))):
         changed = list(map(str, files.find(record, job.spec)))
         cell, parts = as_outlined(cell, record, job.spec, job.outline), job.outline
-    versions = {**parts["versions"], **list_libraries(cell.spec, cell.identity)}
-    phrases = list_differences(cell.identity, {**parts, "versions": versions})
+    old = _list_read(cell.spec, cell.inputs, cell.identity)
+    new = _list_read(job.spec, list_inputs(job.spec, parts), parts)
+    phrases = list_given_differences(cell.spec, cell.identity, cell.given, job.spec, parts)
+    phrases += list_differences(old, new)
+    if not (phrases or changed):
+        phrases = [compare_with_today(cell, job.spec, parts).other_defaults]
     kind = "algorithm's" if cell.spec.own_algorithm else "agent's"
     phrases = [phrase.replace("agent's", kind) for phrase in phrases]
     return list(dict.fromkeys([*phrases, *changed]))
+
+
+def _list_read(spec: CellSpec, inputs: Mapping[str, Any], parts: Identity) -> dict[str, Any]:
+    """Return a cell's inputs and corrections, in the form in which two cells are compared."""
+    return normalize_inputs(spec, inputs) | {"corrections": parts.get("corrections", [])}
 
 
 def has_unequal_copies(runs: Path, measured: Sequence[Job]) -> bool:
@@ -112,7 +136,7 @@ def list_file_warnings(runs: Path, jobs: Sequence[Job], measured: Sequence[Job])
     done = [job for job in jobs if job.state == "done" and job.outline]
     if old := [job for job in done if not (store.cell_folder(runs, job.id) / FILES).exists()]:
         yield (
-            f"{len(old)} finished cells have no record of their files, as before 0.8.0. "
+            f"{len(old)} finished cells have no record of their files. "
             "pz notices changes only in the files that their source names. After any other change, "
             f"repeat the command with --fresh {shlex.quote(old[0].spec.player)}"
         )
@@ -148,11 +172,11 @@ def mark_cells(
     unselected = {spec.model_dump_json() for spec in others}
     marked, parents, files = [], {}, FileChanges(runs)
     for listed in cells:
-        listed = replace(listed, superseded=False, findings=(), other_defaults="")
+        listed = replace(listed, superseded=False, other_defaults="")
         if job := planned.get(listed.id):
             listed = replace(listed, other_defaults=job.other_defaults)
             if job.state == "done":
-                listed = replace(listed, findings=job.changes, superseded=bool(job.misplayed))
+                listed = replace(listed, superseded=bool(job.misplayed))
         elif store.peek_status(runs, listed.id) == "done":
             cell = store.read_cell(store.cell_folder(runs, listed.id))
             in_matrix = listed.spec.model_dump_json() in unselected
@@ -174,7 +198,7 @@ def mark_cells(
 def _needs_examination(release: str) -> bool:
     """Return whether a later change is more than a warning that tables find by themselves."""
     later = (change for change in CHANGES if is_before(release, change.release))
-    return any(change.effect is not Effect.MARK or not change.stored for change in later)
+    return any(change.effect is not Effect.MARK for change in later)
 
 
 def _mark_game(
@@ -215,9 +239,9 @@ def _mark(
     Data files and missing files do not count, since cells may come from other machines. Neither do
     the agent and the model of a cell that the matrix does not have.
     """
-    cell = examine(store.cell_folder(runs, cell.id), cell, listed.spec)[0]
+    cell = add_episodes(store.cell_folder(runs, cell.id), cell)
     is_wrong = bool(list_changes(cell, Effect.UNRANK))
-    listed = replace(listed, findings=cell.findings, superseded=is_wrong)
+    listed = replace(listed, superseded=is_wrong)
     with contextlib.suppress(PzError):  # what it names is not on this machine
         if unavailable(listed.spec):
             return listed
@@ -232,5 +256,6 @@ def _mark(
         is_corrected = {*parts.get("corrections", ())} - {*cell.identity.get("corrections", ())}
         if is_corrected or any(inputs.get(key) != cell.inputs.get(key) for key in keys):
             return replace(listed, superseded=True)
-        return replace(listed, other_defaults=compare_with_today(cell, parts).other_defaults)
+        found = compare_with_today(cell, listed.spec, parts)
+        return replace(listed, other_defaults=found.other_defaults)
     return listed

@@ -8,7 +8,7 @@ import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -19,7 +19,6 @@ from pz_agents.models import NAMED
 from pz_agents.models.prices import override_prices, parse_price
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
-from pz_bench._legacy.matrices import find_fallback, find_old_grid, rename_recipes
 from pz_bench.cell import CellSpec
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.matrix import (
@@ -67,8 +66,6 @@ class Selection:
     """The matrix's leaderboard, with the settings that it has without the overrides."""
     trainings_of: str = ""
     """The name of the built-in matrix, unless an override may change how it trains."""
-    is_old: bool = False
-    """The matrix is an earlier release's, and so not that of the published table."""
     joins_published: bool = False
     """The cells are added to a published table."""
 
@@ -185,12 +182,9 @@ def read_options(
     suite: str | None,
     prices: Sequence[str] | None,
     max_usd: float | None = None,
-    runs: Path | None = None,
     as_run: bool = False,
 ) -> Selection:
     """Return what the options mean: a matrix by name or file, or one made of the options.
-
-    The store ``runs`` or an override may ask for an earlier version of a built-in matrix.
 
     Raises:
         ConfigError: they do not say what to run, or a value is wrong.
@@ -209,17 +203,11 @@ def read_options(
         )
     if matrix is not None:
         is_plain = all(text.startswith(("seeds=", "models=", "episodes=")) for text in changes)
-        old_file = find_old_grid(runs, suite or "grid") if runs and matrix == "grid" else None
-        load = partial(_load_with_models, changes, models, envs, is_grid=matrix == "grid")
-        loaded, changes, models = load(old_file or matrix)
-        if isinstance(matrix, str) and not (old_file or is_plain):
-            old_file = find_fallback(matrix, changes)
-            if old_file:
-                loaded, changes, models = load(old_file)
+        loaded, changes, models = _load_with_models(matrix, changes, models, envs)
         if (agents or envs) and any(map(is_of_training, changes)):
             others = [text for text in changes if not is_of_training(text)]
             named = [_spell_as_in(loaded, name) for name in agents]
-            loaded = spare_unselected(loaded, load_matrix(old_file or matrix, others), named, envs)
+            loaded = spare_unselected(loaded, load_matrix(matrix, others), named, envs)
         loaded = loaded.model_copy(update={"name": suite or loaded.name})
         loaded, built_in = _with_costs(loaded, prices, max_usd), matrix in matrix_names()
         agents = [_spell_as_in(loaded, name) for name in agents]
@@ -229,7 +217,7 @@ def read_options(
             reference = protocols.describe_leaderboard(load_matrix(matrix).model_copy(update=page))
         return Selection(
             loaded, agents, envs, models, overrides=changes, built_in=built_in, reference=reference,
-            trainings_of=str(matrix) if built_in and is_plain else "", is_old=bool(old_file),
+            trainings_of=str(matrix) if built_in and is_plain else "",
         )  # fmt: skip
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
     tasks = [*tasks, *map(_tasks_of_file, data or ())]
@@ -249,17 +237,10 @@ def read_options(
 
 
 def _load_with_models(
-    changes: list[str],
-    models: list[str],
-    envs: Sequence[str],
-    source: str | Mapping[str, Any],
-    *,
-    is_grid: bool,
+    source: str | Mapping[str, Any], changes: list[str], models: list[str], envs: Sequence[str]
 ) -> tuple[Matrix, list[str], list[str]]:
     """Return a matrix, its overrides and the models to select; other models replace its own."""
     matrix = load_matrix(source, changes)
-    if is_grid and has_models(matrix, rename_recipes(models), envs):
-        models = rename_recipes(models)
     if not models or has_models(matrix._drop_included(), models, envs):
         return matrix, changes, models
     changes = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"]

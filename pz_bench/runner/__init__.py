@@ -443,7 +443,7 @@ class _Pool:
         create_record(folder, job.outline)
         if job.fresh and api_models(job.spec):
             mark_fresh(folder, self.started)
-        job.fresh, job.stale, job.old_lists, job.outdated = False, False, False, ""
+        job.fresh, job.stale = False, False
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)
         job.seal = ""

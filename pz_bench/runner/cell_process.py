@@ -54,7 +54,7 @@ from pz_bench.runner.cell_notes import (
     storing_play,
 )
 from pz_bench.runner.evaluation import describe_play, evaluation_of, policy_of
-from pz_bench.runner.lookup import compare_with_today, examine, pair_with_today
+from pz_bench.runner.lookup import add_episodes, compare_with_today, pair_with_today
 from pz_bench.runner.metering import meter_cell, meter_training, renew_replies
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
@@ -195,7 +195,7 @@ def _check_unchanged(folder: Path, cell: store.CellResult) -> list[str]:
     if record:  # a cell beside this one may be writing a database that an argument names
         arguments = {"agent_kwargs": cell.identity["spec"]["agent_kwargs"]}
         parts = {**parts, "spec": parts["spec"] | arguments}
-    found, inputs = compare_with_today(cell, parts), list_inputs(cell.spec, parts)
+    found, inputs = compare_with_today(cell, cell.spec, parts), list_inputs(cell.spec, parts)
     inputs, stored = (normalize_inputs(cell.spec, hashes) for hashes in (inputs, cell.inputs))
     # A cell beside this one may be writing the program's log.
     keys = {*inputs, *stored} - {PROGRAM_FILES, *(f"spec.{name}" for name in PARENTS)}
@@ -222,17 +222,12 @@ def _describe_input(spec: CellSpec, key: str) -> str:
 
 
 def _carry_changes(folder: Path) -> None:
-    """Keep what is wrong with the part that an earlier release measured, or set that part aside."""
+    """Keep what is wrong with the part that an earlier release measured."""
     cell = store.read_cell(folder)
     if not ((folder / store.TRAIN).exists() or store.read_totals(folder).turns):
         return
-    examined, outdated = examine(folder, cell, cell.spec)
-    if outdated:
-        (folder / store.EPISODES).replace(folder / f"outdated-{store.EPISODES}")
-    if changes := list_changes(examined, Effect.MARK, Effect.UNRANK):
-        misplayed = next((c.sentence for c in changes if c.effect is Effect.UNRANK), "")
-        names = tuple(change.name for change in changes)
-        store.write_cell(folder, replace(cell, changes=names, misplayed=misplayed))
+    if changes := list_changes(add_episodes(folder, cell), Effect.MARK, Effect.UNRANK):
+        store.write_cell(folder, replace(cell, changes=tuple(change.name for change in changes)))
 
 
 def _build_model(spec: CellSpec, progress: Progress) -> float:

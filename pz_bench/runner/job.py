@@ -76,9 +76,8 @@ class Job:
     it takes of a node, ``fits`` whether the node has that, ``devices`` the GPUs it was last given.
     ``changed`` says why it is measured although the store has a finished result. The state of a
     pending cell is ``owed``. Of a done cell, ``stale`` says that pz's own code has changed since,
-    and ``outdated`` names settings of its training that an earlier release did not evaluate with.
-    ``old_lists``: it played with lists of commands that have changed since. ``misplayed`` says
-    what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
+    and ``misplayed`` what its release got wrong in it.
+    ``rehearsal`` is what ``plan --rehearse`` found.
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
     ``plan`` measures ``prompts``, the ``bill``, and the turns of the game's ``longest`` episode.
@@ -106,8 +105,6 @@ class Job:
     devices: tuple[str, ...] = ()
     changed: str | None = None
     stale: bool = False
-    outdated: str = ""
-    old_lists: bool = False
     misplayed: str = ""
     rehearsal: Rehearsal | None = None
     changes: tuple[str, ...] = ()

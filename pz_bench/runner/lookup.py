@@ -19,7 +19,6 @@ from pz_agents.models.transport import drop_transport, is_equivalent
 from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import read_settings
 from pz_bench import store
-from pz_bench._legacy.old_cells import adopt_files, inspect_cell
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
 from pz_bench.cell.changes import CHANGES, find_change, find_corrections, is_before
 from pz_bench.cell.data import normalize_inputs
@@ -36,9 +35,8 @@ from pz_bench.cell.given import (
 )
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.outline import align_outputs, outline_of
-from pz_bench.cell.programs import PROGRAM_FILES
+from pz_bench.cell.training import align_training
 from pz_bench.runner.allowance import api_models
-from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.store.file_changes import FileChanges
 from pz_bench.store.file_record import FILES, FileRecord, read_record
 from pz_bench.store.sharing import read_reserved
@@ -90,7 +88,7 @@ class Lookup:
             return Found(parts)
         cells = [cell for cell in self._list_alike(spec, parts) if not self._has_record(cell)]
         cell = self._choose(spec, parts, cells)
-        return Found(parts) if cell is None else compare_with_today(cell, parts)
+        return Found(parts) if cell is None else compare_with_today(cell, spec, parts)
 
     def _find_by_record(self, spec: CellSpec, parts: Identity, outline: Identity) -> Found:
         place, unchanged = _place(spec, list_inputs(spec, outline)), []
@@ -101,11 +99,11 @@ class Lookup:
             if _place(spec, outlined.inputs) == place and not self._files.find(record, spec):
                 unchanged.append(outlined)
         if best := self._choose(spec, outline, unchanged):
-            found = compare_with_today(best, outline)
+            found = compare_with_today(best, spec, outline)
             return found._replace(parts=recorded[best.id].identity, outline=outline)
-        # A cell of an earlier release does not come back once it has been measured again.
-        alike = (cell.id for cell in self._list_alike(spec, parts) if _has_settings(cell, parts))
-        if recorded.keys().isdisjoint([cell_id(parts), *alike]):
+        # A cell without a record does not come back once it has been measured again.
+        successors = [cell for cell in self._list_alike(spec, parts) if cell.id in recorded]
+        if cell_id(parts) not in recorded and not self._choose(spec, parts, successors):
             found = self._find_by_inputs(spec, parts)
             if (self._runs / cell_id(found.parts) / store.CELL).exists():
                 return found._replace(outline=outline)
@@ -141,12 +139,12 @@ class Lookup:
         """Return the best of the cells that fit: finished, with today's settings, the newest."""
         if not cells:
             return None
-        inputs = list_inputs(spec, parts)
         given, written = list_given(spec, parts), write_out(spec, parts)
         unfollowed = write_out(spec.model_copy(update=spec._filled.replaced), parts)
+        exact = {cell.id for cell in cells if _has_settings(cell, spec, parts)}
 
         def fits(cell: store.CellResult) -> bool:
-            if _has_settings(cell, parts):
+            if cell.id in exact:
                 return True
             stored = write_out(cell.spec, cell.identity)
             is_given = is_equivalent(cell.given, given) or is_equivalent(stored, unfollowed)
@@ -158,20 +156,14 @@ class Lookup:
             filter(fits, cells),
             key=lambda c: (
                 c.status == "done",
-                _has_settings(c, parts),
+                c.id in exact,
                 c.created,
                 version_key(c.release),
             ),
             reverse=True,
         )
-        alike = [c for c in alike if is_equivalent(c.identity, parts) or self._has_work(c)]
-        files = inputs.get(PROGRAM_FILES)
-        may_begin = not any(PROGRAM_FILES in cell.inputs for cell in alike)
-        for cell in alike:
-            is_unchanged = cell.inputs.get(PROGRAM_FILES) == files
-            if is_unchanged or adopt_files(self._folder(cell), cell, files, may_begin=may_begin):
-                return cell
-        return None
+        usable = (c for c in alike if is_equivalent(c.identity, parts) or self._has_work(c))
+        return next(usable, None)
 
     def _folder(self, cell: store.CellResult) -> Path:
         return store.cell_folder(self._runs, cell.id)
@@ -210,8 +202,7 @@ def _is_edited(cell: store.CellResult, spec: CellSpec) -> bool:
 
 def _place(spec: CellSpec, inputs: Mapping[str, Any]) -> str:
     """Return a key that is the same for all cells that may stand for each other."""
-    inputs = normalize_inputs(spec, inputs)
-    return canonical([spec.seed, {key: inputs[key] for key in inputs if key != PROGRAM_FILES}])
+    return canonical([spec.seed, normalize_inputs(spec, inputs)])
 
 
 def _row_key(parts: Identity) -> str:
@@ -231,7 +222,11 @@ def as_outlined(
     if record is None:
         return cell
     outline = with_parents(align_outputs(record.outline, cell.spec, today, spec), cell.identity)
-    return replace(cell, identity=outline, inputs=list_inputs(cell.spec, outline))
+    hashed = cell.identity["spec"].get("train", {})
+    outlined = outline["spec"].get("train", {})
+    train = {**cell.train, **{key: v for key, v in outlined.items() if v != hashed.get(key)}}
+    inputs = list_inputs(cell.spec, outline)
+    return replace(cell, identity=outline, inputs=inputs, upgraded_train=train)
 
 
 def pair_with_today(
@@ -243,17 +238,26 @@ def pair_with_today(
     return cell, identity(spec)
 
 
-def _has_settings(cell: store.CellResult, parts: Identity) -> bool:
+def _read_settings(cell: store.CellResult, spec: CellSpec, parts: Identity) -> dict[str, Any]:
+    """Return the settings in a cell's identity, in the form that ``parts`` of ``spec`` has."""
+    train = align_training(cell.train, parts["spec"].get("train", {}), spec)
+    return {**cell.identity.get("spec", {}), "train": train}
+
+
+def _has_settings(cell: store.CellResult, spec: CellSpec, parts: Identity) -> bool:
     """Return whether a cell has the settings in ``parts``, however the user spelled them."""
-    old, new = ([each.get("spec"), each.get("corrections")] for each in (cell.identity, parts))
+    if cell.identity.get("spec", {}).get("algorithm") != parts["spec"]["algorithm"]:
+        return False
+    old = [_read_settings(cell, spec, parts), cell.identity.get("corrections")]
+    new = [parts["spec"], parts.get("corrections")]
     return canonical(drop_transport(old)) == canonical(drop_transport(new))
 
 
-def compare_with_today(cell: store.CellResult, parts: Identity) -> Found:
-    """Return a stored cell with its differences from ``parts``, which its row gives today."""
+def compare_with_today(cell: store.CellResult, spec: CellSpec, parts: Identity) -> Found:
+    """Return a stored cell with its differences from ``parts``, which ``spec`` gives today."""
     old, new = (
-        {"spec": {name: each["spec"][name] for name in each["spec"] if name not in PARENTS}}
-        for each in (cell.identity, parts)
+        {"spec": {name: value for name, value in settings.items() if name not in PARENTS}}
+        for settings in (_read_settings(cell, spec, parts), parts["spec"])
     )
     before, now = ({"versions": list_libraries(cell.spec, each)} for each in (cell.identity, parts))
     differences = (list_differences(old, new), list_differences(before, now))
@@ -277,14 +281,9 @@ def read_cells(runs: Path, skipped: Container[str] = ()) -> Iterator[store.CellR
             continue
 
 
-def examine(folder: Path, cell: store.CellResult, spec: CellSpec) -> tuple[store.CellResult, str]:
-    """Return a cell with all that ``list_changes`` asks, and the trained settings that it lacked.
-
-    ``spec`` is the cell as it is named today.
-    """
-    if not is_before(cell.release, CHANGES[-1].release):
-        return cell, ""
-    with contextlib.suppress(DataError):  # `store.verify` reports it
-        cell = replace(cell, episodes=store.read_episodes(folder))
-    findings, outdated = inspect_cell(spec, cell, agent_kwargs_of)
-    return replace(cell, findings=findings), outdated
+def add_episodes(folder: Path, cell: store.CellResult) -> store.CellResult:
+    """Return a cell with its episodes, if a later change may need them in ``list_changes``."""
+    if is_before(cell.release, CHANGES[-1].release):
+        with contextlib.suppress(DataError):  # `store.verify` reports it
+            return replace(cell, episodes=store.read_episodes(folder))
+    return cell

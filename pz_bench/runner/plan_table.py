@@ -329,7 +329,7 @@ def as_data(found: Sequence[Line], gpu_price: float, node: Node) -> dict[str, An
             "command": line.job.command,
             "changed": line.job.changed,
             "other_defaults": line.job.other_defaults,
-            "title": line.job.spec._json_title(line.job.title),
+            "title": line.job.title,
             "algorithm": line.job.spec.player,
             "env": line.job.spec.env,
             "model": line.job.spec.model,

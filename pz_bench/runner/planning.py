@@ -17,7 +17,7 @@ from pz_bench.cell.given import PARENTS, REVISION
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.downloads import fetch_models, find_lack, refuse_jobs
 from pz_bench.runner.job import Job
-from pz_bench.runner.lookup import Lookup, examine
+from pz_bench.runner.lookup import Lookup, add_episodes
 from pz_bench.runner.node import need_of
 from pz_bench.runner.refusals import explain_refusal
 from pz_envs._fetching import missing_for
@@ -102,10 +102,8 @@ def read_seal(cell: store.CellResult) -> str:
 
 def _note_changes(job: Job, folder: Path, cell: store.CellResult) -> None:
     """Note in a finished job what has changed in pz since ``cell`` was measured."""
-    cell, job.outdated = examine(folder, cell, job.spec)
-    changes = list_changes(cell, Effect.MARK, Effect.EVALUATE, Effect.UNRANK)
+    changes = list_changes(add_episodes(folder, cell), Effect.MARK, Effect.UNRANK)
     job.changes, job.stale = tuple(change.name for change in changes), is_stale(cell)
-    job.old_lists = "fast-lists" in job.changes
     job.misplayed = next((c.sentence for c in changes if c.effect is Effect.UNRANK), "")
 
 
@@ -125,13 +123,12 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
     Args:
         jobs: the plan.
         names: cell ids, algorithms, or ``all``; the name of a change for the cells that it affects,
-            or ``defaults`` for those with other defaults. ``outdated`` evaluates the outdated cells
-            again, and keeps what they have trained.
+            or ``defaults`` for those with other defaults.
 
     Raises:
         ConfigError: a name is not in the plan, or its cell cannot be run here.
     """
-    words = ("outdated", "all", "defaults", *(change.name for change in CHANGES))
+    words = ("all", "defaults", *(change.name for change in CHANGES))
     known: dict[str, set[str]] = {word: set() for word in words}
     for job in jobs if names else ():
         spec = job.spec
@@ -146,8 +143,6 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
             raise ConfigError(f"--fresh {name}: no such cell in this run.{hint} See: pz-bench plan")
         ids |= known[key]
     for job in jobs:
-        if job.outdated and "outdated" in names:
-            job.state, job.changed = "owed", f"it is evaluated with {job.outdated}"
         if not {job.id, *list_ancestors(job.parts)} & ids:
             continue
         why = unavailable(job.spec) or _refused(job.spec)

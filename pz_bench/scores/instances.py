@@ -12,7 +12,6 @@ import numpy as np
 
 from pz_agents.rollout.failures import select_scored
 from pz_bench import stats
-from pz_bench._legacy.word_tasks import rename_word_task
 from pz_bench.cell import canonical
 from pz_bench.cell.data import normalize_data
 from pz_bench.store import CellResult, EpisodeRecord
@@ -61,7 +60,7 @@ class RowCells(list[CellResult]):
     @cached_property
     def task_ids(self) -> dict[int, str]:
         """Env seed -> its task's id, where it has one."""
-        return {e.env_seed: task_of(e) for cell in self for e in cell.episodes if e.task_id}
+        return {e.env_seed: e.task_id for cell in self for e in cell.episodes if e.task_id}
 
     @cached_property
     def first_seeds(self) -> dict[int, int]:
@@ -111,11 +110,6 @@ def share_mean(column: Sequence[CellResult]) -> list[CellResult]:
             replace(cell, spec=cell.spec.model_copy(update={"as_run": True})) for cell in column
         ]
     return list(column)
-
-
-def task_of(episode: EpisodeRecord) -> str:
-    """Return the id that an episode's task has today."""
-    return rename_word_task(episode.task_id)
 
 
 def find_env_row(cells: Sequence[CellResult]) -> EnvRow:
@@ -223,7 +217,7 @@ def played_tasks(cell: CellResult) -> dict[str, str]:
     data = normalize_data(cell.spec, cell.data)
     files = {f"{FILE_KEY}{name}": digest for name, digest in data.items()}
     good = (episode for episode in cell.episodes if episode.status == "ok")
-    return files | {str(e.env_seed): task_of(e) for e in good if not _is_named_by_seed(e)}
+    return files | {str(e.env_seed): e.task_id for e in good if not _is_named_by_seed(e)}
 
 
 def _is_named_by_seed(episode: EpisodeRecord) -> bool:

@@ -28,7 +28,6 @@ from pz_bench.scores.instances import (
     matrix,
     rounded,
     scored_episodes,
-    task_of,
     values_by_instance,
 )
 from pz_bench.scores.listing import Listing, how_listed
@@ -202,7 +201,7 @@ def score(
         return replace(result, failures=len(episodes))
     scored = [episode for cell in cells for episode in scored_episodes(cell)]
     values = matrix(cells, row.metric)
-    tasks = len(set(map(first_equal_task, set(map(task_of, episodes)) - {""})))
+    tasks = len(set(map(first_equal_task, {e.task_id for e in episodes} - {""})))
     is_game = tasks == 1 and row.metric == "score_norm"
     can_repeat = is_game or cells[0].spec.algorithm == "expert"
     good = (episode for episode in episodes if episode.status == "ok")

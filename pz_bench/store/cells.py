@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import time
@@ -14,10 +15,11 @@ from typing import Any, Literal
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending
 from pz_agents.models.transport import is_equivalent
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.rollout.evaluation import Evaluation
-from pz_bench._legacy.cell_files import upgrade_cell
 from pz_bench.cell import CellSpec, cell_id, code_version
 from pz_bench.cell.given import list_given, list_inputs
+from pz_bench.migrate import upgrade_cell
 from pz_bench.store.episodes import (
     EpisodeRecord,
     read_episodes,
@@ -28,6 +30,7 @@ from pz_bench.store.files import (
     EPISODES,
     LOCK,
     PROGRESS,
+    TRAIN,
     VERSIONED,
     cell_folder,
     cell_folders,
@@ -36,23 +39,21 @@ from pz_bench.store.files import (
 )
 from pz_bench.store.progress import RATE_LIMITED, is_rate_limited
 from pz_envs._version import PACKAGES, VERSION
-from pz_envs.errors import ConfigError, DataError
+from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
-from pz_envs.pickles import unpickle_with_defaults
 
 Status = Literal["done", "partial", "failed", "not_run"]
 
 _OF_SUITE = (
     *("row_label", "column_label", "folders", "spending", "usd", "training_usd"),
-    *("superseded", "findings", "other_defaults", "needs_all_columns", "current_data", "included"),
+    *("superseded", "other_defaults", "needs_all_columns", "current_data", "included"),
 )
 _OPTIONAL = (
-    *("misplayed", "metric", "changes", "agent_changed", "no_update", "training_cpu_seconds"),
-    *("regraded", "evaluation"),
+    *("metric", "changes", "agent_changed", "no_update", "training_cpu_seconds"),
+    *("regraded", "evaluation", "upgraded_train"),
 )
 
 
-@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class CellResult:
     """A cell and what is known of it: ``cell.json``, and its episodes where they were read too.
@@ -61,31 +62,32 @@ class CellResult:
     ``command`` what to type about it. ``sha256`` is that of ``episodes.jsonl`` once the cell is
     done or failed. ``seconds`` sums the wall clock of all its processes. ``code`` has
     ``code_version`` of those processes, in order, one a change. ``episodes`` are in order of their
-    number. ``release`` is the version of pz that last measured it; empty before 0.2.0.
+    number. ``release`` is the version of pz that last measured it, if known.
     ``gpu_seconds`` sums seconds times GPUs of its processes; None where that was not recorded.
     ``on_training_data``: the cell was scored on tasks that it was trained on. ``trained_tasks``
     counts them among the ``evaluated_tasks``; None where that is not known. ``play`` says how a
     language model played (``temperature``, ``max_new_tokens``, ``choose``, ``template``,
     ``max_turns``). ``warnings`` are those of its training and evaluation. ``weights`` is a hash of
-    the weights that played, ``start_weights`` of those that its training began with. All of these
-    are empty in cells of earlier releases. ``row_label`` and ``column_label`` come from the suite,
+    the weights that played, ``start_weights`` of those that its training began with. Each of these
+    is empty where it is not known. ``row_label`` and ``column_label`` come from the suite,
     and are not in ``cell.json``. Neither is ``folders``: by path, the folder that a table shows
     before a file's name, where it has several files of that name. Nor are ``spending``, which an
     API model has billed, its ``usd`` at the suite's price, and the suite's mark ``superseded``.
-    ``misplayed`` says what the release that began the cell got wrong in it. ``metric`` is that of
-    the pz id inside a user's wrappers, or `success` by the suite's ``by_success``.
+    ``metric`` is that of the pz id inside a user's wrappers, or `success` by the suite's
+    ``by_success``.
     ``agent_changed``: the agent changed while it was scored.
     ``no_update``: its training has warned that it changed nothing.
-    ``training_cpu_seconds`` is its training's CPU time, with child processes; 0 before 0.9.0.
+    ``training_cpu_seconds`` is its training's CPU time, with child processes.
     ``regraded`` is the release whose `pz-bench regrade` last graded its replies.
-    ``evaluation`` says how its episodes were played; None before 0.12.0.
+    ``evaluation`` says how its episodes are played; None until they begin.
+    ``upgraded_train`` is set where ``identity`` has the training settings under other names.
     ``needs_all_columns``, ``current_data`` and ``included`` are as in ``SuiteCell``.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
-    read. ``created`` is in seconds since 1970, and 0 before 0.7.0. ``changes`` names the rows of
+    read. ``created`` is in seconds since 1970, or 0 if unknown. ``changes`` names the rows of
     ``pz_bench.cell.changes`` that affect the part which an earlier release measured. The suite adds
-    ``findings``, the rows that planning has found to affect it, and ``other_defaults``, which says
-    how its defaults differ from today's, and ``training_usd``, what API models billed in training.
+    ``other_defaults``, which says how its defaults differ from today's, and ``training_usd``, what
+    API models billed in training.
     """
 
     spec: CellSpec
@@ -114,13 +116,11 @@ class CellResult:
     spending: Spending | None = None
     usd: float | None = None
     superseded: bool = False
-    misplayed: str = ""
     metric: Literal["success", "score_norm", ""] = ""
     given: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
     inputs: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
     created: float = field(default=0.0, compare=False)
     changes: tuple[str, ...] = ()
-    findings: tuple[str, ...] = ()
     other_defaults: str = ""
     training_usd: float | None = None
     agent_changed: bool = False
@@ -131,6 +131,7 @@ class CellResult:
     included: bool = field(default=False, repr=False, compare=False)
     regraded: str = ""
     evaluation: Evaluation | None = field(default=None, repr=False)
+    upgraded_train: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def title(self) -> str:
@@ -142,6 +143,11 @@ class CellResult:
         """Versions of the packages that the cell was measured with."""
         own = dict.fromkeys(PACKAGES, self.release) if self.release else {}
         return {**self.identity.get("versions", {}), **own}
+
+    @property
+    def train(self) -> Mapping[str, Any]:
+        """The training settings that ``identity`` has, under today's names."""
+        return self.upgraded_train or self.identity.get("spec", {}).get("train", {})
 
     @property
     def data(self) -> Mapping[str, str]:
@@ -229,13 +235,21 @@ def read_cell(folder: Path) -> CellResult:
 
 
 def _parse_cell(path: Path, data: bytes) -> CellResult:
-    values = parse_versioned(data, path)
+    read_training = functools.partial(_read_training, path.parent)
+    upgrade = functools.partial(upgrade_cell, read_training=read_training)
+    values = parse_versioned(data, path, upgrade)
     spec = parse_settings(CellSpec, values.pop("spec"), str(path))
-    values = upgrade_cell(path.parent, spec, values)
     tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings", "changes")}
     if "evaluation" in values:
         values["evaluation"] = parse_settings(Evaluation, values["evaluation"], str(path))
     return CellResult(spec, **{**values, **tuples})
+
+
+def _read_training(folder: Path) -> Mapping[str, Any]:
+    try:
+        return read_run_settings(folder / TRAIN) or {}
+    except PzError:  # `verify` reports a damaged file
+        return {}
 
 
 def parent_folder(folder: Path, parent: Literal["sft", "trained_on"]) -> Path:

@@ -15,7 +15,6 @@ from typing import Literal
 import scipy  # imports each of its parts when it is first used
 
 from pz_agents.rollout.evaluation import Evaluation
-from pz_bench._legacy.draws import derive_draw
 from pz_bench.cell import CellSpec
 
 Draw = Literal["episodes", "uniform", "weighted", "unknown"]
@@ -24,12 +23,12 @@ Draw = Literal["episodes", "uniform", "weighted", "unknown"]
 _SIGNIFICANCE = 0.05
 
 
-def find_draw(spec: CellSpec, evaluation: Evaluation | None = None) -> Draw:
+def find_draw(spec: CellSpec, evaluation: Evaluation | None) -> Draw:
     """Return how a cell counts its repeated tasks, by the ``evaluation`` that it has recorded."""
     if spec.as_run:
         return "episodes"
     if evaluation is None:
-        return derive_draw(spec)
+        return "uniform"
     if evaluation.mean is None:
         return "unknown"
     return "uniform" if evaluation.mean == "tasks" else "weighted"

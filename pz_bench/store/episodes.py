@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.errors import Failure
-from pz_agents.migrate import upgrade_episode
 from pz_agents.rollout.doubts import count_flaws
 from pz_agents.rollout.failures import is_scored
 from pz_agents.training.verdict.measures import is_clipped
 from pz_agents.types import Ids, Step, Trajectory
 from pz_bench.cell import canonical
+from pz_bench.migrate import upgrade_episode
 from pz_bench.store.draws import Draw, find_first_seeds, find_instances
 from pz_bench.store.files import (
     EPISODES,
@@ -27,7 +27,6 @@ from pz_bench.store.files import (
     parse_versioned,
 )
 from pz_envs.errors import DataError
-from pz_envs.pickles import unpickle_with_defaults
 
 COMMANDS = "admissible_commands"
 PROMPT = "prompt"
@@ -42,7 +41,6 @@ _SCORES_ONLY = b'"scores_only":true,"seconds":'
 """How ``to_line`` marks an episode without its transcript."""
 
 
-@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class EpisodeRecord:
     """One evaluated episode, as a line of ``episodes.jsonl``.
@@ -259,7 +257,7 @@ def from_line(line: str | bytes) -> EpisodeRecord:
 
 def _parse_line(line: str | bytes, *, scores_only: bool) -> EpisodeRecord:
     try:
-        stored = upgrade_episode(parse_versioned(line, "the episode"))
+        stored = parse_versioned(line, "the episode", upgrade_episode)
         values = {**_DEFAULTS, "flaws": {}, **stored, "steps": tuple(stored["steps"])}
         if scores_only:
             values.update(_NO_TEXTS, steps=_keep_scores(stored["steps"]))

@@ -78,13 +78,21 @@ def parse_file(path: Path, parse: Callable[[Path, bytes], Parsed]) -> Parsed:
     return parsed
 
 
-def parse_versioned(text: str | bytes, source: Path | str) -> dict[str, Any]:
-    """Return a stored JSON object without its format version, which is checked first."""
+def parse_versioned(
+    text: str | bytes,
+    source: Path | str,
+    upgrade: Callable[[dict[str, Any], int], dict[str, Any]] | None = None,
+) -> dict[str, Any]:
+    """Return a stored JSON object without its format version, which is checked first.
+
+    ``upgrade`` takes the object and its format, and returns it in today's format.
+    """
     values = parse_json(text)
     if not isinstance(values, dict):
         raise ValueError("it is not a JSON object")
-    check_format(values.pop(FORMAT_KEY, None), source)
-    return values
+    version = values.pop(FORMAT_KEY, None)
+    check_format(version, source)
+    return upgrade(values, version or 0) if upgrade else values
 
 
 def parse_json(text: str | bytes) -> Any:

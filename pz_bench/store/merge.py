@@ -22,9 +22,9 @@ from functools import partial
 from pathlib import Path
 
 from pz_bench import store
-from pz_bench._legacy.grid_suite import separate_grids
 from pz_bench.store.pack import unpack
 from pz_bench.store.sharing import Ledger, claim_cell, hold_suite, read_claim_seconds
+from pz_bench.store.suites import rename_edition
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import sha256_file, write_atomic
 
@@ -188,9 +188,9 @@ def _merge_suite(runs: Path, theirs: store.Suite) -> None:
     with hold_suite(runs, theirs.name):
         known = theirs.name in store.suite_names(runs)
         ours = store.read_suite(runs, theirs.name) if known else None
-        if ours and (grids := separate_grids(ours, theirs)):
-            old, today = grids
-            _merge_suite(runs, old)
+        if ours and ours.edition != theirs.edition:
+            today, earlier = sorted((ours, theirs), key=lambda suite: suite.edition)
+            _merge_suite(runs, rename_edition(earlier))
             store.write_suite(runs, today)
         else:
             store.write_suite(runs, _unite_suites(ours, theirs))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from pz_bench.cell import CellSpec
 from pz_bench.cell.places import is_replaced_by, plain_slot, with_paths_of
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
+from pz_bench.migrate import upgrade_suite
 from pz_bench.protocol.schema import Reference
 from pz_bench.store.cells import (
     CellResult,
@@ -35,13 +37,12 @@ from pz_bench.store.spending import read_spending
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import write_atomic
 
-_UNTITLED = "By hand"
-"""The title that a suite without a matrix had up to 0.10.0."""
-
 _MARKS = (
-    *("superseded", "findings", "other_defaults"),
+    *("superseded", "other_defaults"),
     *("needs_all_columns", "current_data", "included"),
 )
+
+_logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +53,7 @@ class SuiteCell:
     are set when it could not be run. The labels are the matrix's names for its row and its column;
     empty where it gives none. ``price`` is that of its API model. ``superseded``: its settings
     would give another cell today, which has not been run. ``other_prices`` has each second API
-    model of its program, with its price. ``findings`` and ``other_defaults`` are as in
+    model of its program, with its price. ``other_defaults`` is as in
     ``CellResult``. ``needs_all_columns``: its row is one of ``pz-bench add``, and is ranked only
     when it has every published column. ``current_data`` has the hashes of a user's game, from the
     last run that found the cell's files unchanged. ``included``: its row came by `include`.
@@ -68,7 +69,6 @@ class SuiteCell:
     price: Price | None = None
     superseded: bool = False
     other_prices: tuple[tuple[str, Price | None], ...] = ()
-    findings: tuple[str, ...] = ()
     other_defaults: str = ""
     needs_all_columns: bool = False
     current_data: tuple[tuple[str, str], ...] = ()
@@ -81,7 +81,8 @@ class Suite:
 
     After a run of a part of a matrix, ``unselected`` has one cell for each player, model and
     environment of the rest. The fields after it are those of the matrix, but for ``absent``: a
-    sentence on each optional environment that the last run lacked.
+    sentence on each optional environment that the last run lacked. ``edition`` is set where the
+    built-in matrix of this name has other models and settings now, under the same labels.
     """
 
     name: str
@@ -98,6 +99,7 @@ class Suite:
     absent: tuple[str, ...] = ()
     by_success: tuple[str, ...] = ()
     display_names: tuple[tuple[str, str], ...] = ()
+    edition: str = ""
 
 
 def suite_names(runs: Path) -> tuple[str, ...]:
@@ -129,12 +131,11 @@ def read_suite(runs: Path, name: str) -> Suite:
 
 
 def _parse_suite(path: Path, data: bytes) -> Suite:
-    values = parse_versioned(data, path)
+    values = parse_versioned(data, path, upgrade_suite)
     for cell in values["cells"]:  # in place, so that not both forms of all are held
         cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
         if "price" in cell:
             cell["price"] = parse_settings(Price, cell["price"], str(path))
-        cell["findings"] = tuple(cell.get("findings", ()))
         cell["current_data"] = tuple(dict(cell.get("current_data", ())).items())
         cell["other_prices"] = tuple(
             (str(model), None if price is None else parse_settings(Price, price, str(path)))
@@ -159,6 +160,7 @@ def _parse_suite(path: Path, data: bytes) -> Suite:
         tuple(map(str, values.get("absent", ()))),
         tuple(map(str, values.get("by_success", ()))),
         tuple((str(name), str(shown)) for name, shown in values.get("display_names", ())),
+        str(values.get("edition", "")),
     )
 
 
@@ -185,6 +187,8 @@ def write_suite(runs: Path, suite: Suite) -> None:
         values["by_success"] = suite.by_success
     if suite.display_names:
         values["display_names"] = suite.display_names
+    if suite.edition:
+        values["edition"] = suite.edition
     if suite.leaderboard:
         values["leaderboard"] = suite.leaderboard.model_dump(mode="json")
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")
@@ -226,8 +230,19 @@ def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
     )
     kept = [cell for cell in others if joins or cell.added]
     cells = (*kept, *new.cells) if joins else (*new.cells, *kept)
-    title = new.title or ("" if old.title == _UNTITLED else old.title)
-    return replace(old if by_hand else new, title=title, cells=cells)
+    return replace(old if by_hand else new, title=new.title or old.title, cells=cells)
+
+
+def rename_edition(suite: Suite) -> Suite:
+    """Return a suite under a name with its edition, so that no table averages two editions."""
+    name = f"{suite.name}-{suite.edition}"
+    _logger.warning(
+        "The %s of %s has other models and settings than today's, so its table is now the suite %s",
+        suite.name,
+        suite.edition,
+        name,
+    )
+    return replace(suite, name=name, edition="")
 
 
 def load_suite(runs: Path, name: str) -> list[CellResult]:
@@ -271,7 +286,6 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
                 usd=sum_usd(costs) if costs else None,
                 training_usd=sum_usd(training) if training else None,
                 superseded=cell.superseded,
-                findings=cell.findings,
                 current_data=cell.current_data,
                 other_defaults=cell.other_defaults,
             )

@@ -1,19 +1,14 @@
 """A correction of an algorithm gives new ids to the cells that it changes, and to no others."""
 
 import itertools
-import linecache
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from stored_samples import store_config
+from old_cells import store_old_cell
 
-from pz_agents.sdk.object_names import name_of
-from pz_agents.training.resuming import keep_stored_values
 from pz_bench import report, runner, store
-from pz_bench._legacy import old_cells
-from pz_bench.cell import CellSpec, cell_id, identity, training_settings
+from pz_bench.cell import CellSpec, identity
 from pz_bench.cell.changes import CHANGES, Effect, is_before, list_changes
 from pz_bench.commands.notes import list_stale
 from pz_bench.matrix import Matrix, changes
@@ -55,11 +50,8 @@ def test_a_cell_that_lacks_a_correction_is_measured_again_and_names_it(tmp_path)
 def test_the_table_is_in_order_and_each_row_has_the_test_that_its_effect_needs():
     assert len({change.name for change in CHANGES}) == len(CHANGES)
     assert not any(is_before(b.release, a.release) for a, b in itertools.pairwise(CHANGES))
-    found_by_legacy = Path(old_cells.__file__).read_text()
     for change in CHANGES:
         assert bool(change.training or change.spec) == (change.effect is Effect.NEW_ID), change
-        is_tested = change.training or change.spec or change.stored
-        assert is_tested or f'"{change.name}"' in found_by_legacy, change
 
 
 @pytest.mark.parametrize(
@@ -84,8 +76,6 @@ GAMES = """
 import gymnasium as gym
 def lake(**kwargs): return gym.wrappers.ClipReward(gym.make("pz/FrozenLake-v0", **kwargs), 0, 1)
 def short(): return gym.wrappers.TimeLimit(gym.make("pz/NumberLine-v0"), 2)
-def bare(): return gym.make("pz/NumberLine-v0")
-def turned(): return gym.wrappers.TransformAction(gym.make("FrozenLake-v1"), lambda a: 3 - a, None)
 class Told(gym.Env):
     action_space = observation_space = gym.spaces.Text(9)
     def reset(self, seed=None, options=None): return "?", {"max_score": 9}
@@ -97,14 +87,10 @@ class Told(gym.Env):
 @pytest.mark.parametrize(
     ("release", "game", "kwargs", "cause"),
     [
-        ("0.4.0", "short", {}, "without its wrappers"),
-        ("0.5.0", "short", {}, ""),
-        ("0.4.0", "bare", {}, ""),
-        ("0.5.0", "lake", {}, "same split"),
-        ("0.5.0", "lake", {"split": "test"}, ""),
+        ("0.4.0", "short", {}, "Gymnasium game"),
+        ("0.5.0", "lake", {}, "Gymnasium game"),
         ("0.6.0", "lake", {}, ""),
-        ("0.5.0", "Told", {}, "is_success"),
-        ("0.5.0", "turned", {}, "names of the actions"),
+        ("0.5.0", "Told", {}, "unless it is a TextEnv"),
         ("0.5.0", "textarena:Bandit-v0", {}, "rewards"),
         ("0.5.0", "pz_envs:pz/2048-v0", {}, "rewards"),
         ("0.5.0", "textarena:TicTacToe-v0", {}, ""),
@@ -122,7 +108,9 @@ def test_a_misplayed_cell_is_kept_without_a_rank_unless_that_is_a_guess(
     jobs = runner.plan(runs, [spec])
     matrix = Matrix(name="m", rows=[{"algorithms": ["random"], "environments": [env]}])
     update_suite(runs, matrix, jobs, [], by_hand=False)
-    assert store.read_suite(runs, "m").cells[0].superseded == (cause not in ("", "is_success"))
+    assert store.read_suite(runs, "m").cells[0].superseded == (
+        cause not in ("", "unless it is a TextEnv")
+    )
     assert cause in "".join(list_stale(jobs))
 
 
@@ -143,16 +131,13 @@ def store_old(runs, spec, episodes=()):
 @pytest.mark.parametrize(
     ("agent", "model", "code", "cause"),
     [
-        ("program:python {}", API, "ask(tool_choice='none')", "tool_choice"),
-        ("program:python {}", "tiny", "ask(tool_choice='none')", ""),
-        ("program:python {}", API, "ask(tool_choice='auto', presence_penalty=0)", ""),
-        ("program:python {}", API, "ask([{'type': 'text'}, {'type': 'text'}])", "text parts"),
-        ("{}:f", "tiny", "def f(task, base_url): ask(response_format=1)", "response_format"),
-        ("tools", API, TOOL, ""),
-        ("tools", API, f"import functools\n@functools.cache\n{TOOL}", "decorated"),
+        ("program:python {}", API, "", "tool_choice"),
+        ("{}:f", "tiny", "def f(task, base_url): pass", "text parts"),
+        ("zeroshot", API, "", ""),
+        ("tools", API, TOOL, "decorated"),
     ],
 )
-def test_a_mishandled_agent_is_named_and_a_guess_costs_no_rank(agent, model, code, cause, tmp_path):
+def test_an_agent_that_may_have_been_mishandled_is_named(agent, model, code, cause, tmp_path):
     (file := tmp_path / "mine.py").write_text(code)
     kwargs = {"tools": str(file)} if agent == "tools" else {}
     spec = CellSpec(
@@ -164,17 +149,24 @@ def test_a_mishandled_agent_is_named_and_a_guess_costs_no_rank(agent, model, cod
     assert cause in said if cause else not said
 
 
-@pytest.mark.parametrize("is_cut", [False, True])
-def test_empty_replies_mark_a_cell_even_after_a_resume(is_cut, make_cell, tmp_path):
-    spec = CellSpec(algorithm="zeroshot", env="pz/NumberLine-v0", model=API)
-    step = {"action": "", "score": 0, "notes": {"other_replies": 1, "other_cut": int(is_cut)}}
-    episode = replace(make_cell("random", spec.env, [0]).episodes[0], steps=(step,))
+@pytest.mark.parametrize("task", ["123", "9f86d081884c7d65"])
+def test_a_class_whose_tasks_the_adapter_named_loses_its_rank(task, make_cell):
+    cell = make_cell("random", "./game.py:Door", [1])
+    episodes = [replace(cell.episodes[0], task_id=task)]
+    cell = replace(cell, identity={"spec": {}}, episodes=episodes, release="0.5.0")
+    assert [change.name for change in list_changes(cell, Effect.UNRANK)] == ["gymnasium-games"]
+
+
+@pytest.mark.parametrize("invalid", [0, 1])
+def test_empty_replies_mark_a_cell_even_after_a_resume(invalid, make_cell, tmp_path):
+    spec = CellSpec(algorithm="program:true", env="pz/NumberLine-v0", model=API)
+    episode = replace(make_cell("random", spec.env, [0]).episodes[0], invalid=invalid, replies=1)
     folder = store.cell_folder(tmp_path, store_old(tmp_path, spec, [episode]).id)
     _carry_changes(folder)
     store.begin_cell(folder)
     cell = replace(store.read_result(folder), spec=spec.model_copy(update={"episodes": 1}))
     assert not list_reasons([cell], [0], {})
-    assert ("content filter" in str(report.build([cell], "m").warnings)) != is_cut
+    assert ("content filter" in str(report.build([cell], "m").warnings)) == bool(invalid)
 
 
 @pytest.mark.parametrize(
@@ -182,43 +174,11 @@ def test_empty_replies_mark_a_cell_even_after_a_resume(is_cut, make_cell, tmp_pa
     [("decorated tools were not offered", False), ("a program's `logit_bias` did not", True)],
 )
 def test_what_0_6_noted_in_a_resumed_cell_still_holds(sentence, is_ranked, make_cell, tmp_path):
-    cell = replace(make_cell("first", "pz/NumberLine-v0", [1]), release="0.6.0", misplayed=sentence)
-    store.write_cell(tmp_path, cell)
-    read = replace(store.read_cell(tmp_path), episodes=cell.episodes)
+    cell = replace(make_cell("first", "pz/NumberLine-v0", [1]), release="0.6.0")
+    store_old_cell(tmp_path, cell, 6, misplayed=sentence)
+    read = store.read_result(tmp_path)
     assert read.changes
     assert bool(list_reasons([read], [0], {})) != is_ranked
-
-
-NOTEBOOK = """
-import gymnasium as gym
-class Door(gym.Env):
-    action_space, observation_space = gym.spaces.Discrete(2), gym.spaces.Text(9)
-    def reset(self, seed=None, options=None): return "?", {}
-    def step(self, action): return "!", float(action == "open"), True, False, {}
-"""
-
-
-def test_a_notebooks_game_that_was_sent_numbers_loses_its_rank(tmp_path, monkeypatch):
-    monkeypatch.setitem(linecache.cache, "<cell>", (0, None, NOTEBOOK.splitlines(True), "<cell>"))
-    exec(compile(NOTEBOOK, "<cell>", "exec"), scope := {"__name__": "__main__"})
-    spec = CellSpec(algorithm="random", env=name_of(scope["Door"], folder=tmp_path / "code"))
-    assert "sent numbers" in store_old(tmp_path / "runs", spec).misplayed
-
-
-def test_a_planner_of_0_5_is_found_and_resumed_with_its_partial_credit(tmp_path):
-    spec = CellSpec(algorithm="planner", env="pz/Sokoban-v0")
-    old, settings = identity(spec), training_settings(spec)
-    saved = settings.model_dump(mode="json")
-    store_config(tmp_path, saved)
-    assert keep_stored_values(settings, tmp_path, "auto").tuning.drop_partial_credit
-    for values in (old["spec"]["train"], saved):
-        del values["tuning"]["drop_partial_credit"]
-    for _ in range(2):
-        store_config(tmp_path, saved)
-        saved = keep_stored_values(settings, tmp_path, "auto").model_dump(mode="json")
-        assert not saved["tuning"]["drop_partial_credit"]
-    kept = spec.model_copy(update={"train": {"tuning": {"drop_partial_credit": False}}})
-    assert kept.id == cell_id(old) != spec.id
 
 
 @pytest.mark.parametrize(

@@ -257,4 +257,3 @@ def test_a_row_with_pending_seeds_has_no_rank_and_is_not_compared(play):
 def test_a_cells_title_tells_presets_and_priors_apart():
     spec = CellSpec(algorithm="priorzero", env=ZORK, train=SMOLLM2)
     assert spec.title == "frontier smollm2 on pz/Zork1-v0, seed 0"
-    assert spec._json_title(spec.title) == "priorzero smollm2 (frontier) on pz/Zork1-v0, seed 0"

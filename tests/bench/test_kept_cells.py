@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from gymnasium.envs.registration import EnvSpec, registry
+from old_cells import store_old_cell
 
 from pz_agents.training.configure import presets
 from pz_agents.training.run import write_settings
@@ -219,13 +220,51 @@ def test_a_built_in_row_that_a_release_trains_otherwise_keeps_its_cell(
 def test_cells_of_format_6_are_found_with_other_libraries_and_defaults(upgrade, retune):
     (stored,) = finish(plan(), release="0.6.0")
     values = json.loads((file := RUNS / stored / store.CELL).read_text())
-    new = ("given", "inputs", "created")
-    file.write_text(text := json.dumps({k: values[k] for k in values if k not in new}))
+    store_old_cell(file.parent, store.read_cell(file.parent), 6)
+    text = file.read_text()
     upgrade()
     retune()
     (job,) = plan()
     assert (job.id, job.state, file.read_text()) == (stored, "done", text)
     assert store.read_cell(file.parent).inputs == values["inputs"]
+
+
+def plan_matrix(capsys, row):
+    Path("m.json").write_text(json.dumps({"name": "m", "seeds": [0], "rows": [row]}))
+    assert main(["plan", "--matrix", "m.json", "--json"]) == 0
+    (cell,) = json.loads(capsys.readouterr().out)["cells"]
+    return cell
+
+
+def store_with_other_names(job, **values):
+    """Store a job as a release with other names of settings did."""
+    train = {**job.parts["spec"]["train"], "former_switch": True}
+    del train["trained_layers"]
+    parts = {**job.parts, "spec": job.parts["spec"] | {"train": train}}
+    folder = store.create_cell(RUNS, job.spec, parts)
+    store.write_cell(folder, replace(store.read_cell(folder), release="0.12.0", **values))
+    return folder
+
+
+def test_a_cell_with_other_names_of_settings_is_found_without_a_mark():
+    folder = store_with_other_names(*plan(), status="done")
+    (job,) = plan()
+    assert (job.id, job.state, job.other_defaults) == (folder.name, "done", "")
+
+
+def test_a_repeated_cell_is_explained_by_what_the_user_changed(capsys, retune):
+    store_with_other_names(*plan(), status="done")
+    retune()
+    assert plan_matrix(capsys, ROW | {"episodes": 6})["changed"] == "`episodes` was 5 and is 6"
+
+
+def test_a_stopped_training_is_continued_or_named(capsys, monkeypatch):
+    folder = store_with_other_names(*plan())
+    monkeypatch.setattr("pz_agents.training.checkpoint.last_step", lambda run: 1)
+    assert plan_matrix(capsys, ROW)["id"] == folder.name
+    changed = plan_matrix(capsys, ROW | {"episodes": 6})["changed"]
+    assert changed.startswith("`episodes` was 5 and is 6")
+    assert f"{folder.name} is not continued" in changed
 
 
 def test_further_evaluations_and_trainings_stay_with_the_cell_that_is_kept(upgrade, retune):
@@ -390,7 +429,8 @@ def test_an_old_cell_shows_debug_mode_by_its_preset(monkeypatch, algorithm, firs
     row = {"algorithms": [algorithm], "train": {}}
     monkeypatch.setenv("DEBUG_MODE", first)
     [job] = plan(**row)
-    finish([job], release="0.6.0", given={})
+    finish([job], release="0.6.0")
+    store_old_cell(RUNS / job.id, store.read_cell(RUNS / job.id), 6)
     write_settings(store.cell_folder(RUNS, job.id) / store.TRAIN, training_settings(job.spec))
     assert states(plan(**row)) == ["done"]
     monkeypatch.setenv("DEBUG_MODE", then)

@@ -15,6 +15,7 @@ from pz_bench.cell import CellSpec, training_settings
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.runner.job import Need
 from pz_bench.runner.node import CUDA, USUAL, Node, Schedule, find_node, fit_jobs, need_of
+from pz_bench.runner.node_needs import CellNeeds
 from pz_envs.errors import ConfigError
 
 SMALL, LARGE = "Qwen/Qwen2.5-1.5B-Instruct", "Qwen/Qwen2.5-7B-Instruct"
@@ -195,3 +196,12 @@ def test_parts_of_a_matrix_add_up_in_its_table(tmp_path):
     old, new = (store.Suite("m", cells=(cell(name),)) for name in ("random", "expert"))
     assert store.merge_suite(old, new, part=True).cells == (*old.cells, *new.cells)
     assert store.merge_suite(old, new).cells == new.cells
+
+
+def test_node_without_a_key_gets_only_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setenv("MY_KEY", "secret")
+    monkeypatch.delattr("socket.getaddrinfo")  # no server is asked
+    model = "openai:m@https://server.invalid/v1?key_env=MY_KEY"
+    spec = {"algorithm": "zeroshot", "env": "pz/NumberLine-v0", "model": model}
+    facts = CellNeeds([spec], str(tmp_path), str(tmp_path)).describe()
+    assert not facts["the key MY_KEY"].is_required

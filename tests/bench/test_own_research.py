@@ -86,7 +86,7 @@ def plan(algorithms, env="./doors.py:Doors", train=(), **row):
 
 def measure(job):
     folder = store.create_cell(Path("runs"), job.spec, job.parts)
-    if job.fresh or job.outdated:
+    if job.fresh:
         store.reopen_cell(folder)
     assert cell_process.measure(folder) == cell_process.DONE
     return store.read_result(folder)
@@ -163,7 +163,7 @@ def test_training_after_sft_goes_on_as_sft_played():
     )
 
 
-def test_an_earlier_release_that_played_otherwise_is_named_and_evaluated_again():
+def test_an_earlier_release_that_played_otherwise_is_named():
     train = {"choose": False, "max_new_tokens": 2, "groups_per_step": 1, "group_size": 2}
     cell = measure(*plan("grpo", train=train))
     assert "no update" in " ".join(cell.warnings)
@@ -171,16 +171,9 @@ def test_an_earlier_release_that_played_otherwise_is_named_and_evaluated_again()
     assert cell.weights == cell.start_weights
     folder = Path("runs", cell.id)
     store.write_cell(folder, replace(cell, play={}, release="0.2.0"))
-    assert not plan("grpo", train=train)[0].outdated  # its replies are what they would be now
-    longer = [replace(e, steps=({**e.steps[0], "tokens": 48},)) for e in cell.episodes]
-    (folder / store.EPISODES).write_text("".join(map(store.to_line, longer)))
     jobs = plan("grpo", train=train)
     assert jobs[0].state == "done"
-    assert "without max_new_tokens=2 of its training" in "".join(notes.list_stale(jobs))
-    runner.renew(jobs, ["outdated"])
-    assert (jobs[0].state, jobs[0].trains) == ("owed", False)
-    assert [e.steps for e in measure(jobs[0]).episodes] == [e.steps for e in cell.episodes]
-    assert len((folder / "outdated-episodes.jsonl").read_text().splitlines()) == 6
+    assert "--fresh play-as-trained" in "".join(notes.list_stale(jobs))
 
 
 def test_a_change_of_pz_itself_is_named_with_the_remedy(monkeypatch, capsys):

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from old_cells import store_old_cell
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
@@ -18,9 +19,9 @@ from pz_agents.sdk.proxy import RecordingProxy
 from pz_agents.training.spending import read_bill
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, cell_id, identity, located
+from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
-from pz_bench.commands.notes import list_stale
 from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.metering import CellMeter, meter_training
 from tests.support.strict_server import StrictServer
@@ -99,27 +100,22 @@ def test_a_class_of_pz_finds_the_cell_that_had_its_source_in_the_id(tmp_path):
     spec = CellSpec(algorithm=name, env="pz/NumberLine-v0", model="scripted:+")
     old = {**identity(spec), "agent": "0" * 64}
     (folder := store.cell_folder(tmp_path, cell_id(old))).mkdir()
-    store.write_cell(folder, store.CellResult(spec, cell_id(old), old, "done"))
+    store_old_cell(folder, store.CellResult(spec, cell_id(old), old, "done"), 5)
     same, other = runner.plan(tmp_path, [spec, spec.model_copy(update={"seed": 1})])
     assert same.id == cell_id(old) != other.id
 
 
 @pytest.mark.parametrize("is_trained", [False, True])
-def test_a_cell_whose_files_were_not_tracked_is_kept_until_one_is_edited(tmp_path, is_trained):
+def test_a_cell_whose_files_were_not_tracked_is_marked_and_measured_again(tmp_path, is_trained):
     write({"a.py": "open('p.txt')", "p.txt": "Guess."})
     agent = "program:python a.py"
     trained = {"algorithm": "grpo", "train": {"agent": agent}} if is_trained else {}
     spec = CellSpec(**{"algorithm": agent, "env": "pz/NumberLine-v0", "model": "tiny"} | trained)
     old = {name: part for name, part in identity(spec).items() if name != "agent_files"}
     cell = store.CellResult(spec, cell_id(old), old, "done", release="0.5.0")
-    store.write_cell(store.cell_folder(tmp_path, cell.id), cell)
-    (job,) = runner.plan(tmp_path, [spec])
-    assert (job.id, job.state, job.misplayed) == (cell.id, "done", "")
-    assert "were not tracked" in "".join(list_stale([job]))
-    write({"p.txt": "Think."})
+    store_old_cell(store.cell_folder(tmp_path, cell.id), cell, 5)
+    assert "untracked-files" in [change.name for change in list_changes(cell, Effect.MARK)]
     assert runner.plan(tmp_path, [spec])[0].state == "owed"
-    write({"p.txt": "Guess."})
-    assert runner.plan(tmp_path, [spec])[0].id == cell.id
 
 
 AGENTS = """

@@ -5,9 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from old_cells import store_old_cell
 
 from pz_agents.rollout.evaluate import wilson
+from pz_agents.rollout.evaluation import Evaluation
 from pz_bench import scores, stats
+from pz_bench.cell import CellSpec
+from pz_bench.scores.eligibility import list_reasons
+from pz_bench.store import CellResult, read_result
 from pz_bench.store.draws import find_draw
 from pz_bench.store.episodes import mean_over_tasks
 from pz_envs import catalog
@@ -319,11 +324,12 @@ def test_unfinished_round_gives_no_task_more_weight(make_cell):
 @pytest.mark.parametrize(
     ("env", "kwargs"), [("pz/WebShop-v0", {"draw": "faithful"}), ("./game.py:Mine", {})]
 )
-def test_weighted_draw_keeps_its_weights(make_cell, env, kwargs):
+def test_weighted_draw_keeps_its_weights(make_cell, env, kwargs, tmp_path):
     def draw(algorithm, tasks, won, env=env, kwargs=kwargs):
         cell = make_cell(algorithm, env, [int(task in won) for task in tasks], env_kwargs=kwargs)
         episodes = (replace(e, task_id=t) for e, t in zip(cell.episodes, tasks, strict=True))
-        return replace(cell, episodes=tuple(episodes))
+        store_old_cell(tmp_path, replace(cell, episodes=tuple(episodes)), 11)
+        return read_result(tmp_path)
 
     tasks = "aabacaadaa"
     good, poor = draw("expert", tasks, "a"), draw("random", tasks, "b")
@@ -332,7 +338,7 @@ def test_weighted_draw_keeps_its_weights(make_cell, env, kwargs):
     assert score.low < score_of([make_cell("expert", COUNTDOWN, [1] * 7 + [0] * 3)]).low
     paired = scores.compare([good], [poor], "success")
     assert (paired.difference, paired.instances) == (0.6, 4)
-    assert mean_over_tasks(good.episodes, "success", find_draw(good.spec)) == 0.7
+    assert mean_over_tasks(good.episodes, "success", find_draw(good.spec, good.evaluation)) == 0.7
     assert score_of([draw("expert", "abca", "a")]).value == 0.333333  # they go round
     assert score_of([draw("expert", tasks, "a", COUNTDOWN, {})]).value == 0.25  # by accident
 
@@ -340,9 +346,10 @@ def test_weighted_draw_keeps_its_weights(make_cell, env, kwargs):
 def test_own_games_chance_repeats_count_once(make_cell):
     cell = make_cell("random", "./game.py:Mine", [0, 1, 0, 0, 0, 0])
     episodes = (replace(e, task_id=t) for e, t in zip(cell.episodes, "abacaa", strict=True))
-    cell = replace(cell, episodes=tuple(episodes))
+    evaluation = Evaluation(env=cell.spec.env, mean=None)
+    cell = replace(cell, episodes=tuple(episodes), evaluation=evaluation)
     assert score_of([cell]).value == 0.333333
-    assert mean_over_tasks(cell.episodes, "success", find_draw(cell.spec)) == 1 / 3
+    assert mean_over_tasks(cell.episodes, "success", find_draw(cell.spec, cell.evaluation)) == 1 / 3
 
 
 def test_the_seeds_of_a_single_game_are_its_instances(make_cell):
@@ -369,3 +376,16 @@ def test_each_time_through_a_set_is_a_sample_for_pass_at_k(make_cell):
 )
 def test_folders_of_this_machine_are_cut(text, expected):
     assert scores.portable(text) == expected
+
+
+@pytest.mark.parametrize(("steps", "is_ranked"), [(10, True), (20, False)])
+def test_seeds_are_compared_by_their_resolved_training(steps, is_ranked):
+    cells = [
+        CellResult(
+            CellSpec(algorithm="grpo", model="mini", env="pz/Math-v0", seed=seed, train=given),
+            identity={"spec": {"train": {"seed": seed, "steps": resolved}}},
+        )
+        for seed, given, resolved in [(0, {"preset": "grid"}, 10), (1, {"steps": steps}, steps)]
+    ]
+    reasons = list_reasons(cells, [0, 1], {})
+    assert ("the seeds were run with different settings" not in reasons) == is_ranked

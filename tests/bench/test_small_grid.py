@@ -17,7 +17,7 @@ from pz_bench.commands.sides import _listed
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
 from pz_bench.report.content.names import find_named_row, label_rows
-from pz_bench.runner import Job, first_owed
+from pz_bench.runner import first_owed
 from pz_bench.runner.node import Schedule, find_node
 from pz_bench.store import Suite, SuiteCell, load_suite, pack, write_suite
 from pz_envs._records.splits import warn_once
@@ -163,10 +163,6 @@ def test_left_out_matrix_gets_a_warning(caplog):
     assert "the rows of `small-grid` are left out" in caplog.text
 
 
-def test_other_algorithms_keep_todays_quickstart(no_data):
-    assert not select("quickstart", overrides=["algorithms=[random]"]).is_old
-
-
 def test_other_model_leaves_the_included_table_out(no_data):
     matrix = select("quickstart", models=["tiny"]).matrix
     assert load_matrix("small-grid").tables[0] not in matrix.tables
@@ -213,14 +209,6 @@ def test_cell_of_two_suites_stays_included(other_suite, make_cell, tmp_path):
     write_suite(tmp_path, Suite(other_suite, cells=(entry,)))
     assert _listed(tmp_path, None)[entry.id].included
     assert not _listed(tmp_path, other_suite)[entry.id].included
-
-
-def test_job_pickled_without_is_first_loads(no_data, tmp_path):
-    job = plan("small-grid", tmp_path)[0]
-    fields = {name: getattr(job, name) for name in Job.__slots__ if name != "is_first"}
-    loaded = Job.__new__(Job)
-    loaded.__setstate__((None, fields))
-    assert loaded == job
 
 
 @pytest.mark.slow

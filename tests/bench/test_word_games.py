@@ -3,8 +3,9 @@
 from dataclasses import replace
 
 import pytest
+from old_cells import store_old_cell
 
-from pz_bench import report
+from pz_bench import report, store
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.word_games import SPLITS, Crates, Opposite
 from pz_envs.errors import ConfigError
@@ -25,11 +26,12 @@ def test_equal_questions_have_one_id(game):
     assert len(pairs) == len(dict(pairs)) == len({name for _, name in pairs}) < 40
 
 
-def test_old_cell_pairs_with_a_new_one(make_cell):
+def test_old_cell_pairs_with_a_new_one(make_cell, tmp_path):
     def play(algorithm, name):
         cell = make_cell(algorithm, "pz_bench.word_games:Crates", [1, 0, 0, 0] * 25)
         episodes = (replace(e, task_id=name(e.env_seed)) for e in cell.episodes)
-        return replace(cell, episodes=tuple(episodes))
+        store_old_cell(tmp_path, replace(cell, episodes=tuple(episodes)), 10)
+        return store.read_result(tmp_path)
 
     old = play("a.py:Old", lambda seed: f"Crates/test/{derive_seed('knowledge', seed)}")
     new = play("b.py:New", lambda seed: Crates("test").reset(seed=seed)[1]["task_id"])

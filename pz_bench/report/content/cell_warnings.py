@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import itertools
+import json
 from collections.abc import Iterator, Mapping, Sequence
 
-from pz_agents.models.transport import is_equivalent
 from pz_agents.rollout.overlap import SLOW_AGENT
 from pz_bench import scores
+from pz_bench.cell import flatten_settings
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.given import join_differences, list_differences, list_libraries
 from pz_bench.report.content.board import Environment, Line, Remark, Row, SameWeights
@@ -60,7 +61,7 @@ def collect_warnings(
 
 
 def _list_marks(cell: CellResult) -> Iterator[str]:
-    for change in list_changes(cell, Effect.MARK, Effect.EVALUATE):
+    for change in list_changes(cell, Effect.MARK):
         yield f"begun by a release in which {change.sentence}"
     if (cell.train_metrics or {}).get("last", {}).get("ignores_penalty"):
         yield "its credit rule ignores the penalty on malformed replies (`malformed_penalty`)"
@@ -73,9 +74,10 @@ def _list_other_defaults(cell: CellResult, seeds: Sequence[CellResult]) -> Itera
     # Seeds from merged stores have no mark of planning.
     first = next((other for other in seeds if other.episodes), cell)
     if cell.episodes and not any(other.other_defaults for other in seeds):
-        old, new = (each.identity.get("spec", {}).get("train", {}) for each in (first, cell))
-        if not is_equivalent(old, new):
-            differences = join_differences(list_differences(old, new))
+        old, new = (dict(flatten_settings(each.train)) for each in (first, cell))
+        shared = old.keys() & new.keys()  # releases add and remove settings
+        trains = ({key: json.loads(train[key]) for key in shared} for train in (old, new))
+        if differences := join_differences(list_differences(*trains)):
             yield f"{OTHER_DEFAULTS} than seed {first.spec.seed}: {differences}"
 
 

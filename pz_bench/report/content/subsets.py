@@ -13,7 +13,6 @@ from pz_bench import scores
 from pz_bench.layout import Subset
 from pz_bench.report.content.board import Environment, Line, Part, Row
 from pz_bench.scores import Score
-from pz_bench.scores.instances import task_of
 from pz_bench.store import CellResult
 from pz_envs import catalog
 
@@ -55,7 +54,7 @@ def _select_episodes(cells: Sequence[CellResult], glob: str) -> list[CellResult]
     """Return the cells with only the episodes of these tasks; none that has no such episode."""
     selected = []
     for cell in cells:
-        if episodes := tuple(e for e in cell.episodes if fnmatch.fnmatchcase(task_of(e), glob)):
+        if episodes := tuple(e for e in cell.episodes if fnmatch.fnmatchcase(e.task_id, glob)):
             spec = cell.spec.model_copy(update={"episodes": len(episodes)})
             selected.append(replace(cell, spec=spec, episodes=episodes))
     return selected

@@ -4,7 +4,7 @@ import pickle
 from pathlib import Path
 
 import pytest
-from settings_grid import build, write_inputs
+from train_commands import build, write_inputs
 from typer.testing import CliRunner
 
 from pz_agents.cli import _start_line, app

@@ -6,8 +6,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from settings_grid import build
 from stored_samples import store_config
+from train_commands import build
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer

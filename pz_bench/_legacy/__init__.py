@@ -1,1 +1,0 @@
-"""Keeps the programs and files of earlier releases of ``pz_bench`` working."""

@@ -1,0 +1,165 @@
+"""Converts the files of a result store from earlier formats to today's.
+
+Each function takes the JSON values of a file and its format, and returns today's values. Only the
+function that opens that kind of file calls it, and the file stays as it is. `pack` and a resumed
+cell write an old cell under a newer format, so a step mostly asks whether its key is missing.
+
+A cell's ``identity`` is never converted, because its id is the hash of that. Its training settings
+are copied to ``upgraded_train`` instead.
+"""
+
+from __future__ import annotations
+
+import functools
+import random
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from pz_agents.config import parse_settings
+from pz_agents.migrate import upgrade_episode as add_failure
+from pz_agents.migrate import upgrade_settings
+from pz_bench.cell import CellSpec
+from pz_bench.cell.changes import CHANGES, is_before
+from pz_bench.cell.contents import PZ_CODE, is_pz_code
+from pz_bench.cell.given import DEBUG_MODE, list_given, list_inputs
+from pz_bench.word_games import Crates, Opposite
+
+Values = dict[str, Any]
+
+_WORD_GAMES = {"Crates": Crates, "Opposite": Opposite}
+_WORD_TASK_BY_SEED = re.compile(r"(Crates|Opposite)/(train|dev|test)/([0-9]+)")
+_R3L = ("r3l", "r3l-trinity-fork", "r3l-trinity-release")
+_GRID_TITLE = "Seven methods in six environments"
+
+
+def upgrade_cell(
+    values: Values, format: int, read_training: Callable[[], Mapping[str, Any]]
+) -> Values:
+    """Return the values of a ``cell.json``.
+
+    Args:
+        values: as they are stored.
+        format: of the file.
+        read_training: returns the stored settings of the cell's training; empty without any.
+    """
+    if format >= 13:
+        return values
+    values = dict(values)
+    misplayed = values.pop("misplayed", "")
+    if misplayed and "changes" not in values:
+        values["changes"] = [_name_change(misplayed)]
+    if not values.get("given"):
+        values |= _derive_lookup_keys(values, read_training)
+        warnings = values.get("warnings", ())
+        values["no_update"] = any(text.startswith("no update") for text in warnings)
+    if train := values.get("identity", {}).get("spec", {}).get("train"):
+        values["upgraded_train"] = _upgrade_train(values["identity"]["spec"]["algorithm"], train)
+    if "evaluation" not in values:
+        values["evaluation"] = _derive_evaluation(values["spec"])
+    return values
+
+
+def _name_change(sentence: str) -> str:
+    """Return the change that 0.6.0 stored as a sentence. Of a request, it named the one field."""
+    names = (change.name for change in CHANGES if change.sentence.startswith(sentence))
+    return next(names, "request-fields")
+
+
+def _derive_lookup_keys(values: Values, read_training: Callable[[], Mapping[str, Any]]) -> Values:
+    """Return ``given`` and ``inputs``, which formats 0 to 6 lack.
+
+    Those formats do not say which settings pz had filled in, so all of ``spec`` counts as given.
+    """
+    spec, parts = parse_settings(CellSpec, values["spec"], "spec"), values.get("identity", {})
+    inputs = list_inputs(spec, parts)
+    if is_pz_code(spec.algorithm) and not spec.is_trained:  # up to 0.5.0, the hash of pz's file
+        inputs["agent"] = PZ_CODE
+    given = list_given(spec, parts)
+    given.pop(DEBUG_MODE, None)  # today's variable says nothing of that run
+    if spec.train.get("preset") is None:
+        preset = read_training().get("preset")
+        if _had_debug_mode(spec, preset, values.get("release", "")):
+            given[DEBUG_MODE] = True
+    return {"given": given, "inputs": inputs}
+
+
+def _had_debug_mode(spec: CellSpec, preset: str | None, release: str) -> bool:
+    """Return whether a training got `debug` unasked, or UniZero missed its default, `cpu`."""
+    if preset == "" and spec.algorithm == "unizero" and not is_before(release, "0.5.0"):
+        return spec.train.keys().isdisjoint({"steps", "tasks", "frontier"})
+    return preset == "debug"
+
+
+def _upgrade_train(algorithm: str, stored: Values) -> Values:
+    """Return the training settings of an identity under today's names.
+
+    Up to format 12 an identity left out each later setting that had its first default.
+    """
+    train = upgrade_settings({**stored, "algorithm": algorithm}, 12)
+    del train["algorithm"]
+    if isinstance(train.get("tuning"), dict):
+        train["tuning"].setdefault("drop_partial_credit", False)
+    if algorithm in _R3L and train.get("max_turns") != 1:
+        train.setdefault("options", {}).setdefault("guidance", "system")
+    return train
+
+
+def _derive_evaluation(spec: Values) -> Values:
+    """Return what the settings of a cell before 0.12.0 tell of its evaluation.
+
+    Its ``mean`` is the one that 0.11.0 took for the game.
+    """
+    env = spec["env"]
+    if "draw" in spec.get("env_kwargs", {}) or env.startswith("pz_bench.word_games:"):
+        mean = "episodes"
+    else:
+        mean = "tasks" if env.startswith("pz/") else None
+    names = ("env", "env_kwargs", "agent_kwargs", "tasks", "protocol", "seed")
+    limits = ("turns", "tokens", "seconds", "invalid_streak", "repeats")
+    evaluation = {name: spec[name] for name in names if name in spec}
+    evaluation |= {name: spec[f"max_{name}"] for name in limits if f"max_{name}" in spec}
+    return evaluation | {"mean": mean}
+
+
+def upgrade_episode(values: Values, format: int) -> Values:
+    """Return the values of a line of ``episodes.jsonl``."""
+    if format >= 13:
+        return values
+    values = add_failure(values)
+    if match := _WORD_TASK_BY_SEED.fullmatch(values["task_id"]):
+        return values | {"task_id": _name_word_task(*match.groups())}
+    return values
+
+
+@functools.cache
+def _name_word_task(game: str, split: str, seed: str) -> str:
+    """Return the id of a task that the word games named by its seed up to 0.10.0."""
+    # The id had the seed that `_start` gets, which `reset` derives from its own.
+    question = _WORD_GAMES[game](split)._draw_question(random.Random(int(seed)))
+    return f"{game}/{split}/{question.word}"
+
+
+def upgrade_suite(values: Values, format: int) -> Values:
+    """Return the values of a suite's file."""
+    if format >= 13:
+        return values
+    cells = [{key: cell[key] for key in cell if key != "findings"} for cell in values["cells"]]
+    values = values | {"cells": cells}
+    if values["title"] == "By hand":  # that of a suite without a matrix, up to 0.10.0
+        values["title"] = ""
+    if _is_grid_of_0_7(values):
+        values["edition"] = "0.7.0"
+    return values
+
+
+def _is_grid_of_0_7(suite: Values) -> bool:
+    """Return whether a suite has the labels of `grid`, and the models and settings of 0.7.0.
+
+    Only later grids name Zork's release.
+    """
+    if (suite["name"], suite["title"]) != ("grid", _GRID_TITLE):
+        return False
+    specs = [cell["spec"] for cell in suite["cells"] if not cell.get("added")]
+    specs += suite.get("unselected", ())
+    return not any("release" in spec.get("env_kwargs", {}) for spec in specs)
