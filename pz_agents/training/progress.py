@@ -196,10 +196,10 @@ class Progress:
             text += f": {played.episodes:,}{total} episodes, {played.turns:,} turns"
         if is_compiling():
             text += "; compiling kernels, once"
-        clock = _format_seconds(time.monotonic() - phase.began)
+        clock = format_seconds(time.monotonic() - phase.began)
         expected = self._expect_seconds(phase)
         if (left := expected - (working_time() - phase.work_began)) >= 1:
-            clock += f", about {_format_seconds(left)} left"
+            clock += f", about {format_seconds(left)} left"
         step = f"step {phase.step}/{self._steps}" if phase.step else ""
         parts = (step, text, clock, self._describe_run(phase, expected), self._describe_rewards())
         return " | ".join(filter(None, parts))
@@ -213,9 +213,9 @@ class Progress:
         if (left := self.seconds_left()) < 60:
             return ""
         if self._stops_early:
-            return f" | {_format_seconds(max(statistics.fmean(self._step_seconds), 1))} a step"
+            return f" | {format_seconds(max(statistics.fmean(self._step_seconds), 1))} a step"
         scope = f" of the {self.stage.name}" if self.stage.then else ""
-        return f" | {_format_seconds(left)} left{scope}"
+        return f" | {format_seconds(left)} left{scope}"
 
     def _is_new_pace(self, play_seconds: float) -> bool:
         return play_seconds > _NEW_PACE * max(self._step_seconds, default=0.0)
@@ -252,7 +252,7 @@ class Progress:
             left, rest = self.seconds_left() - spent, ""
         if self.stage.then:
             rest += f", then {self.stage.then}"
-        return f"{self.stage.name}: about {_format_seconds(left)} left{rest}" if left >= 1 else ""
+        return f"{self.stage.name}: about {format_seconds(left)} left{rest}" if left >= 1 else ""
 
     def _describe_rewards(self) -> str:
         if self._has_reward is None or not self._plan.has_rewards or self._step_began is None:
@@ -296,7 +296,7 @@ def _log(line: str, *, is_shown: bool) -> None:
     (_logger if is_heard else STEPS).info("%s", line)
 
 
-def _format_seconds(seconds: float) -> str:
+def format_seconds(seconds: float) -> str:
     """Return a duration in seconds, minutes or hours."""
     if seconds < 100:
         return f"{seconds:.0f} s"

@@ -126,7 +126,7 @@ def test_time_and_gpu_dollars_come_only_from_finished_seeds(tmp_path):
     assert "$" not in describe()
     for job, hours in zip(jobs, (1, 3), strict=False):
         job.state, job.measured_seconds = "done", 3600 * hours
-    assert "take 2.0 hours in all" in describe()
+    assert "take 2.0 h in all" in describe()
     assert "$6.00" in describe()
     assert "no time yet" not in describe()
 
