@@ -324,7 +324,7 @@ def tell_usable(usable, success, groups=16, steps=9, cut=0.0):
 
 
 @pytest.mark.parametrize(
-    ("usable", "success", "words"), [(1, 0.0, "--preset recommended"), (0, 1.0, "harder tasks")]
+    ("usable", "success", "words"), [(1, 0.0, "easier tasks"), (0, 1.0, "harder tasks")]
 )
 def test_a_run_that_learns_hardly_anything_is_told_so_once(caplog, usable, success, words):
     tell_usable(usable, success)
