@@ -13,6 +13,7 @@ from pz_agents.learner.memory import size_text
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import Price, price_of, without_address
 from pz_agents.training.configure.origins import flatten_settings
+from pz_agents.training.progress import format_seconds
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.allowance import api_models
@@ -138,7 +139,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     """
     cells = [line for line in found if not line.job.source]
     on_gpus = any(line.estimate.gpus for line in cells)
-    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>12}"
+    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>7}"
     layout += " {7:>5} {8:>7} {9:>9} {10:>9}  {6}" if on_gpus else "  {6}"
     heads = ["cell", "state", "episodes", "tokens", "GPUs", "time", "what"]
     rows = [layout.format(*heads, "ranks", "engines", "a rank", "disk")]
@@ -153,7 +154,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
                 f"{spec.episodes} x {spec.max_turns}",
                 _count_text(tokens) if tokens else "-",
                 guess.gpus or "-",
-                "?" if line.hours is None else _spell_hours(line.hours),
+                "?" if line.hours is None else format_seconds(3600 * line.hours),
                 names[line.job.id],
                 *_node_texts(line),
             )
@@ -229,7 +230,9 @@ def _describe_time(sums: Mapping[str, Any]) -> list[str]:
     """Return lines on the time of the cells that have a finished seed, and on the others."""
     rows = []
     if sums["hours"]:
-        rows.append(f"cells with a finished seed take {_spell_hours(sums['hours'])} in all")
+        rows.append(
+            f"cells with a finished seed take {format_seconds(3600 * sums['hours'])} in all"
+        )
     if sums["untimed"]:
         rows.append(f"no time yet for {count(sums['untimed'], 'cell')}: run one seed to measure it")
     return rows
@@ -397,7 +400,3 @@ def _count_text(number: float) -> str:
         if number >= size:
             return f"{number / size:.3g}{unit}"
     return f"{number:.0f}"
-
-
-def _spell_hours(hours: float) -> str:
-    return f"{hours:,.1f} hours" if hours >= 1 else f"{hours * 60:.1f} minutes"
