@@ -41,7 +41,7 @@ TASKS = {"env": "pz/NumberLine-v0", "episodes_per_step": 4, "max_updates": 4}
 LEARNED = {"model": "mini", "kind": "learned"}
 OVERLAP = {"overlap": True, "phase": "parallel", "wm_llm_ratio": 0.5}
 PLANNER = {"env": "lamps:DarkLamps", "max_turns": 4, "width": 8, "layers": 1, "updates": 2}
-WARM = {"steps": 4, "episodes_per_step": 10, "warm_start": {"steps": 2, "random_play": True}}
+WARM = {"steps": 4, "episodes_per_step": 10, "warm_start": {"steps": 2}}
 RUNS: dict[str, dict[str, Any]] = {
     "unizero": {**ZORK, "algorithm": "unizero", "preset": "cpu"},
     "cpu": {**ZORK, "preset": "cpu"},

@@ -2,9 +2,9 @@
 
 The penalty keeps a greedy player out of loops. But where waiting pays, it hides every reward. So
 some episodes take the other choice. The penalty is dropped while the episodes without it earn
-clearly more, or are the only ones that earn anything. With `drop_needless_penalty` it is also
-dropped if few earn anything, and they end before the turn limit: then it has no loop to break, and
-may overrule a right prior.
+clearly more, or are the only ones that earn anything. With a language model it is also dropped if
+few earn anything, and they end before the turn limit: then it has no loop to break, and may
+overrule a right prior.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ _MOVE, _STAY = 0.5, 0.125
 class ExploringActor(GraphActor, PriorActor):
     """Returns to a recorded state. From there the search plays, with novelty at its root.
 
-    With `prior_first`, the prior alone begins the first episode, so the graph has its route.
+    A prior begins the first episode alone, so the graph has its route.
     """
 
     def __init__(
@@ -50,8 +50,8 @@ class ExploringActor(GraphActor, PriorActor):
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Choose where the episode returns to, or give it to the prior."""
         super().begin(position, turns, stream)
-        is_first = self._explorers[position.slot].is_new
-        is_by_prior = is_first and self._section.prior_first and self._prior is not None
+        is_first = self._explorers[position.slot].is_new and len(self._graph.goals) == 1
+        is_by_prior = is_first and self._prior is not None
         self._prior_turns[position.slot] = self.turn_limit if is_by_prior else 0
 
     def choose(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from pz_agents.algorithms import Algorithm, Credit
+from pz_agents.algorithms import Algorithm, Credit, base_name, load_algorithm, name_algorithm
 from pz_agents.algorithms.archive import Archive
 from pz_agents.algorithms.context import CreditContext, assign_credit
 from pz_agents.algorithms.returning import PRACTICE_SHARE, add_bonuses, play_returning
@@ -21,7 +21,7 @@ from pz_agents.training.configure.returning import find_obstacle
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Trajectory
 from pz_envs._records.splits import warn_once
-from pz_envs.catalog import find, find_family
+from pz_envs.catalog import find, find_family, load_object
 
 _ARCHIVE = "archive"
 
@@ -50,6 +50,7 @@ class Returns:
     ) -> None:
         self._settings, self._algorithm, self._state = settings, algorithm, state
         self._scout: Scout | None = None
+        self._keeps_group_size = _has_own_credit(settings.algorithm)
         self._can_stop = bool(find_family(find(settings.env).family).stop_command)
         state.add(_ARCHIVE, StateFactory(partial(Archive, self._can_stop), options), _ARCHIVE)
 
@@ -75,7 +76,7 @@ class Returns:
                 scout=self._scout,
                 first_group=first_group,
                 is_practice=context.step > (1 - PRACTICE_SHARE) * self._settings.steps,
-                keeps_group_size=self._settings.replay_keeps_group_size,
+                keeps_group_size=self._keeps_group_size,
             )
 
     def credit(
@@ -97,3 +98,10 @@ class Returns:
             return {}
         with self._state.restore(_ARCHIVE) as archive:
             return {} if archive.best is None else {archive.task_id: archive.best.score}
+
+
+def _has_own_credit(algorithm: str) -> bool:
+    """Return whether the credit rule is a user's, which may count on `group_size`."""
+    if (base := base_name(algorithm)) == algorithm:
+        return False
+    return load_object(name_algorithm(algorithm)).credit is not load_algorithm(base).credit

@@ -192,7 +192,7 @@ class PlannerActor(PriorActor):
         if profile.is_sparse and profile.lacks_gains:
             # Where failed attempts are punished, the critic learns to make none before one wins.
             how.value_floor = -profile.low if tuning.ignore_losses else -math.inf
-            if tuning.seek_wins and how.value_floor > 0 and stream.random() < 0.5:
+            if self._settings.seeks_wins and how.value_floor > 0 and stream.random() < 0.5:
                 how.value_floor = 0.0  # high costs would lift the floor above the value of a win
         how.uses_policy = stream.random() < 0.5
         how.is_greedy = not profile.is_sparse

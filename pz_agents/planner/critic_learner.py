@@ -29,6 +29,7 @@ from pz_agents.algorithms.losses import Loss
 from pz_agents.learner.batching import Step
 from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
+from pz_agents.planner.kept_graph import is_fixed
 from pz_agents.planner.lessons import SelfImitation, do_wins_pay, measure_merit
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
 from pz_agents.planner.profile import Profile
@@ -169,7 +170,7 @@ class CriticLearner(AveragingUpdater):
             episodes,
             remembers=profile.remembers,
             only_wins=only_wins,
-            above_mean=self._policy.tuning.imitate_above_mean and not profile.is_deterministic,
+            above_mean=not (profile.is_deterministic or is_fixed(episodes)),
         )
         largest = []
         for episode, (graph, nodes) in paths.items():
@@ -257,7 +258,7 @@ class CriticLearner(AveragingUpdater):
 
     def _seeks_wins(self, episodes: Sequence[Episode]) -> bool:
         """Return whether wins count in place of returns: a first win may cost more than to quit."""
-        if not self._policy.tuning.seek_wins or self._policy.profile.win_rate >= _RARE_WINS:
+        if not self._settings.seeks_wins or self._policy.profile.win_rate >= _RARE_WINS:
             return False
         return any(episode.won for episode in episodes) and do_wins_pay(episodes)
 

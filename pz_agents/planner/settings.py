@@ -103,6 +103,11 @@ class PlannerSettings(PlaySettings):
         """Whether the search is in the learned model, and is no control."""
         return self.search == "model" or (self.search == "mcts" and self.simulations > 1)
 
+    @property
+    def seeks_wins(self) -> bool:
+        """Whether rare wins are replayed and imitated whatever they have cost."""
+        return False
+
     def explain_refusal(self) -> str | None:
         """Also refuse a search that conflicts with `memory`."""
         return super().explain_refusal() or self.explain_search_conflict()

@@ -106,14 +106,6 @@ class Tuning(Settings):
     """Most states of the kept graph in a game with many starts, whose states recur. The trained
     agent follows the graph where that knows a win. 0: only a fixed game has a kept graph."""
 
-    seek_wins: bool = False
-    """Whether rare wins are replayed and imitated whatever they have cost, and `ignore_losses`
-    leaves half of the episodes to follow small expected gains."""
-
-    imitate_above_mean: bool = False
-    """With memory or chance, whether the policy head imitates all episodes above the mean return,
-    in place of the best quarter. That quarter can consist of lucky guesses."""
-
     vary_arguments: _Share = 0.0
     """The share of training episodes that try other arguments with the verbs that they choose. It
     falls to 0 with the share of defeats."""

@@ -39,8 +39,7 @@ def read_ending(folder: Path, settings: Any) -> Ending:
 
 def has_open_length(settings: Any) -> bool:
     """Return whether `steps` may be only a limit, so that a resumed run may be given fewer."""
-    warm_start = getattr(settings, "warm_start", None)
-    return bool(warm_start and warm_start.adaptive_stop)
+    return getattr(settings, "warm_start", None) is not None
 
 
 def advise_training_on(settings: Any, ending: Ending, run: str) -> tuple[str, ...]:

@@ -44,8 +44,7 @@ class UniZero(LatentMethod):
         if self.loop_trial is None:
             return {}
         whole = [episode for episode in episodes if episode.error is None]
-        has_model = getattr(self.settings, "language", None) is not None
-        if has_model and self.settings.drop_needless_penalty:
+        if getattr(self.settings, "language", None) is not None:
             for episode in whole:
                 if not episode.statistics[LOOP_PENALTY]:
                     self.loop_trial.count_free_end(terminated=episode.terminated)

@@ -97,10 +97,6 @@ class ExploringSettings(ExploreSettings):
     """A command's novelty is multiplied by its probability under the language model to this
     power."""
 
-    prior_first: bool = False
-    """The language model alone plays the first training episode from a start state. Self-imitation
-    then keeps its route until the search finds a better one."""
-
 
 class TaskSettings(Settings):
     """How far the search looks ahead, and how much it may change the policy."""

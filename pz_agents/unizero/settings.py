@@ -41,17 +41,14 @@ class LatentSettings(PlaySettings):
     """A prior that learns from rewards in the first steps, in place of a language model."""
 
     stop_early: bool = False
-    """Whether a run with a warm start ends once it has stopped gaining. Beyond 80 `steps`, that
-    needs `warm_start.adaptive_stop`."""
+    """Whether a run with a warm start ends once it has stopped gaining."""
 
     envs: tuple[str, ...] = ()
     """Further games that the same models play and learn."""
 
     start_from: str = ""
-    """The folder of another run, whose weights this one begins with; its game may be another."""
-
-    inherit_heads: bool = False
-    """Whether `start_from` also gives the heads of `root.mode=improve`, and their window."""
+    """The folder of another run, whose weights and heads this one begins with; its game may be
+    another."""
 
     normalize_rewards: bool = False
     """Whether each game's rewards are divided by its largest return so far, so that the games of
@@ -119,10 +116,6 @@ class LatentSettings(PlaySettings):
     loop_trial: bool = False
     """Whether some training episodes do without `loop_penalty`. It is dropped if their returns are
     clearly higher, as in a game in which waiting pays."""
-
-    drop_needless_penalty: bool = False
-    """Whether `loop_trial` also drops the penalty if games end without it, and few earn anything.
-    It needs a language model."""
 
     root_policy: str = ""
     """Your subclass of `RootPolicy`, as `path/file.py:Name`; empty: that of `root.mode`."""

@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from statistics import fmean
-from typing import Any
 
 from pz_agents.acting.actor import RANDOM_PLAY
 from pz_agents.acting.collector import Played
@@ -35,18 +34,12 @@ class FirstWin:
     """The evidence in one game and phase. Its fields are plain values.
 
     wins, gains: whether each of the player's latest episodes was won, and had a positive return.
-    needs_clear_lead: the setting `clear_lead`.
     """
 
     wins: list[bool] = field(default_factory=list)
     gains: list[bool] = field(default_factory=list)
     random_episodes: int = 0
     random_wins: int = 0
-    needs_clear_lead: bool = False
-
-    def state(self) -> dict[str, Any]:
-        """Return the evidence without the setting, as a checkpoint stores it."""
-        return {name: value for name, value in asdict(self).items() if name != "needs_clear_lead"}
 
     def observe(self, episodes: Sequence[Played]) -> None:
         """Add a step's whole episodes."""
@@ -61,11 +54,9 @@ class FirstWin:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether the player wins more often than random play. It is, until it has played."""
+        """Whether the player clearly beats random play. It counts as ahead until it has played."""
         if not self.wins:
             return True
-        if not self.needs_clear_lead:
-            return fmean(self.wins) > self.random_wins / max(self.random_episodes, 1)
         # Laplace's rule of succession: random play that was never measured counts as 1 / 2.
         chance = min((self.random_wins + 1) / (self.random_episodes + 2), _MAX_CHANCE)
         error = math.sqrt(chance * (1 - chance) / len(self.wins))
@@ -88,7 +79,7 @@ class FirstWin:
     @property
     def is_settled(self) -> bool:
         """Whether both have played enough episodes to judge the player."""
-        if self.needs_clear_lead and self.random_episodes < _WINDOW:
+        if self.random_episodes < _WINDOW:
             return False  # one lucky random win must not rule the player out either
         return len(self.wins) >= _WINDOW and (self.random_wins > 0 or self._is_exhausted)
 

@@ -4,8 +4,8 @@
 2. It is frozen, and guides the search. Some of each step's episodes go to ``validation.py``.
 
 A step has the same number of episodes in both, so every budget counts them all. A phase ends early
-once its returns have stopped rising. Only training tasks decide anything. With `random_play`, both
-phases leave episodes to random play until they win more often (``first_win.py``).
+once its returns have stopped rising. Only training tasks decide anything. Both phases leave
+episodes to random play until they win more often (``first_win.py``).
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import fmean
-from typing import Any
 
 from pz_agents.acting.actor import BaseActor, Choice
 from pz_agents.acting.collector import Collector, Played
@@ -42,9 +41,6 @@ from pz_agents.training.progress import Stage, announce
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import make_env
 from pz_envs.seeding import derive_seed, generator
-
-_SHORT_RUN = 80
-"""Without `adaptive_stop`, a run of more steps was asked for, and does not end early."""
 
 # The spans of ``Trend``.
 _FRUITLESS_SPAN = 3
@@ -120,10 +116,7 @@ class WarmStart:
 
     def _begin_phase(self) -> None:
         self._trend, self._validation_trend = Trend(), Trend()
-        self._first_wins = [self._build_first_win() for _ in self._settings.games]
-
-    def _build_first_win(self, **stored: Any) -> FirstWin:
-        return FirstWin(**stored, needs_clear_lead=self._options.clear_lead)
+        self._first_wins = [FirstWin() for _ in self._settings.games]
 
     @property
     def is_learning(self) -> bool:
@@ -133,12 +126,7 @@ class WarmStart:
     @property
     def has_search_ended(self) -> bool:
         """Whether the second phase has nothing more to gain."""
-        return self._progress.has_search_ended and self.may_stop_run
-
-    @property
-    def may_stop_run(self) -> bool:
-        """Whether the run's `stop_early` holds for its number of steps."""
-        return self._options.adaptive_stop or self._settings.steps <= _SHORT_RUN
+        return self._progress.has_search_ended
 
     @property
     def needs_more_steps(self) -> bool:
@@ -302,9 +290,6 @@ class WarmStart:
         span = _SEARCH_SPAN
         if wins_all or win_rate(validation.prior) >= 0.5:
             span = min(max(_SPAN_CHARACTERS // characters, _MIN_SEARCH_SPAN), span)
-        if not self._options.adaptive_stop:
-            return trend.has_plateau(span)
-
         if is_alone and span == _MIN_SEARCH_SPAN:
             return len(trend.returns) >= _SLOW_SEARCH_STEPS
         spans = {span}
@@ -325,10 +310,10 @@ class WarmStart:
             for episode in whole:
                 best.add(episode.rewards, won=episode.won)
             bonuses += [WIN_BONUS * bool(episode.success and best.wins_pay) for episode in whole]
-            if self._options.random_play and best.wins_pay:
+            if best.wins_pay:
                 self._first_wins[number].observe(whole)
             else:
-                self._first_wins[number] = self._build_first_win()
+                self._first_wins[number] = FirstWin()
         episodes, rewards = [], []
         for episode, bonus in zip(self._scales.normalize_episodes(collected), bonuses, strict=True):
             if not is_random(episode):
@@ -344,7 +329,7 @@ class WarmStart:
         state = {
             "progress": asdict(self._progress) | asdict(self._trend),
             "validation_trend": asdict(self._validation_trend),
-            "first_wins": [game.state() for game in self._first_wins],
+            "first_wins": list(map(asdict, self._first_wins)),
             "best_returns": list(map(asdict, self._best_returns)),
             "scales": self._scales.largest,
             "validation": asdict(self._validation),
@@ -360,7 +345,7 @@ class WarmStart:
         self._progress = _Progress(**progress)
         if "first_wins" in state:  # since format 10
             self._validation_trend = Trend(**state["validation_trend"])
-            self._first_wins = [self._build_first_win(**game) for game in state["first_wins"]]
+            self._first_wins = [FirstWin(**game) for game in state["first_wins"]]
             self._best_returns = [BestReturns(**game) for game in state["best_returns"]]
         self._scales = RewardScales(state["scales"])
         self._validation = Validation.of(state["validation"])

@@ -18,18 +18,6 @@ class WarmStartSettings(Settings):
     stop_early: bool = True
     """Whether its phase ends once its returns have stopped rising."""
 
-    random_play: bool = False
-    """Whether most training episodes are played at random while the run wins no more often than
-    random play. A warm start that has found nothing then ends early, and is no prior."""
-
-    clear_lead: bool = False
-    """Whether `random_play` goes on until the run wins clearly more often, by two standard errors.
-    Without it any lead counts, and one lucky win is a lead before random play has been measured."""
-
-    adaptive_stop: bool = False
-    """Whether the run's `stop_early` holds beyond 80 `steps`, waits longer while wins are rare, and
-    ends a slow search sooner if it has no lead."""
-
     learning_rate: float = Field(default=0.25, gt=0, allow_inf_nan=False)
     """Learning rate of AdaGrad."""
 

@@ -49,7 +49,6 @@ from pz_agents.priorzero.prior import (
     make_prior,
 )
 from pz_agents.priorzero.settings import PriorZeroSettings, check_engines, place_learner
-from pz_agents.priorzero.text.fair_trial import FAIR_TASKS
 from pz_agents.priorzero.text.learned_prior import LearnedPrior
 from pz_agents.priorzero.text.prior_weights import PriorWeights, discounted_returns
 from pz_agents.priorzero.text.short_look import choose_kind
@@ -58,10 +57,12 @@ from pz_agents.priorzero.text.teaching import (
     TeachingSettings,
     load_own_prior,
 )
-from pz_agents.priorzero.text.trial import TASKS
+from pz_agents.priorzero.text.trial import MAX_TASKS, TASKS
 from pz_agents.search.mcts import softmax
 from pz_agents.search.tree import Floats
 from pz_agents.training._run_files import read_json
+from pz_agents.training.configure.cases import TRIALS
+from pz_agents.training.configure.presets import split_names
 from pz_agents.training.settings import FleetSettings, RankSettings, TrainSettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
@@ -127,6 +128,16 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         return self.warm_start is not None and self.language is not None
 
     @property
+    def seeks_wins(self) -> bool:
+        """Whether rare wins are sought: they are in a run with a warm start."""
+        return self.warm_start is not None
+
+    @property
+    def is_smoke_run(self) -> bool:
+        """Whether the run only shows that it works, so that no trial follows the teaching."""
+        return not TRIALS.isdisjoint(split_names(self.preset))
+
+    @property
     def steps_without_model(self) -> int:
         """The most steps that the warm start and its search get."""
         if not self.has_both_priors:
@@ -166,8 +177,8 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         """The assumed turns of a model that follows a warm start, if no phase ends early."""
         phases = self.teaching
         episodes = TASKS * phases.trial + phases.guided_steps * phases.guided_episodes
-        if phases.fair_trial and (phases.trial or self.trains_language):
-            episodes += FAIR_TASKS
+        if not self.is_smoke_run and (phases.trial or self.trains_language):
+            episodes += MAX_TASKS
         return episodes * max(USED_TURNS * self.max_turns, 1)
 
     @property

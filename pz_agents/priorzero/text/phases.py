@@ -21,7 +21,6 @@ from pz_agents.acting.phases import Phase
 from pz_agents.acting.warm_start.validation import Validation
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.planner.learner import PlannerLearner
-from pz_agents.priorzero.text.fair_trial import FairTrial, play_fair_trial
 from pz_agents.priorzero.text.hindsight import fit_tutor
 from pz_agents.priorzero.text.imitation import ImitationTrainer
 from pz_agents.priorzero.text.on_planner import GuidedPlannerActor
@@ -168,7 +167,7 @@ class Teaching(_StudentPhase):
             self._record_trial(self._first_trial, step)
         metrics = self._imitate(step)
         if self._is_trial_due(step, metrics.get("train/llm_sft_loss", math.inf)):
-            trial = self._play_fair_trial(step)
+            trial = self._play_trial(step)
             self._record_trial(trial, step)
             count_episodes(self._counters, trial.by_teacher + trial.by_model, step)
         is_over = step >= self._last_step or state.has_caught_up or not settings.trains_language
@@ -231,16 +230,14 @@ class Teaching(_StudentPhase):
 
     def _play_first_trial(self, teacher: BaseActor, step: int) -> Trial:
         """Compare the untaught model with its teacher; without `trial`, only the teacher plays."""
-        options = self._settings.teaching
-        if options.fair_trial and options.trial:
-            return self._play_fair_trial(step)
-        prior = self._student.prior_trainer.prior if options.trial else None
-        return play_trial(self._student.game, self._settings, teacher, prior)
+        if self._settings.teaching.trial:
+            return self._play_trial(step)
+        return Trial(self._student.game.play_tasks(teacher, list_seeds(self._settings.seed)), [])
 
-    def _play_fair_trial(self, step: int) -> FairTrial:
+    def _play_trial(self, step: int) -> Trial:
         players = self._build_teacher(), self._student.prior_trainer.prior
         key = f"{step}/{self._student.state.is_taught}"  # the first step may have two trials
-        return play_fair_trial(
+        return play_trial(
             self._student.game,
             self._settings,
             *players,
@@ -252,7 +249,7 @@ class Teaching(_StudentPhase):
     def _is_trial_due(self, step: int, token_loss: float) -> bool:
         """Return whether the teaching has had its steps, or may have nothing left to teach."""
         state, options = self._student.state, self._settings.teaching
-        if not (options.fair_trial and state.is_taught):
+        if self._settings.is_smoke_run or not state.is_taught:
             return False
         if step >= min(self._last_step, self._settings.steps):
             return True
@@ -267,8 +264,7 @@ class Teaching(_StudentPhase):
         by_leader = trial.by_model if trial.prefers_model else trial.by_teacher
         state.outcomes = Validation()
         state.outcomes.add(0, by_leader[:TASKS], ())
-        if options.fair_trial:
-            state.seeds = [one.env_seed for one in by_leader[:TASKS] if one.error is None]
+        state.seeds = [one.env_seed for one in by_leader[:TASKS] if one.error is None]
         if trial.by_model:
             state.trial = trial.describe("taught" if state.is_taught else "initial")
             if self._settings.trains_language and not self._teaches():
@@ -325,7 +321,7 @@ class GuidedSearch(_StudentPhase):
 
     def next_stage(self) -> Stage:
         """Return the last stage of the run."""
-        last_step = self._last_step if self._stops_early else self._settings.steps
+        last_step = self._last_step if self._settings.stop_early else self._settings.steps
         return Stage("run", last_step, episodes=self._settings.teaching.guided_episodes)
 
     def has_converged(self) -> bool:
@@ -333,14 +329,9 @@ class GuidedSearch(_StudentPhase):
         state = self._student.state
         leads = find_leads(state.outcomes)
         lost = sum(not outcome.won for outcome in state.outcomes.prior.values())
-        # Without a fair trial, the search with the model takes one step in any case.
-        is_hopeless = bool(leads or state.seeds) and (is_behind(leads) or lost <= _FEW_LOST)
-        return self._stops_early and (is_hopeless or state.done >= self._last_step)
+        is_hopeless = is_behind(leads) or lost <= _FEW_LOST
+        return self._settings.stop_early and (is_hopeless or state.done >= self._last_step)
 
     @property
     def _last_step(self) -> int:
         return self._student.state.began + self._settings.teaching.guided_steps
-
-    @property
-    def _stops_early(self) -> bool:
-        return self._settings.stop_early and self._student.warm_start.may_stop_run

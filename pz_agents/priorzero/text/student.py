@@ -2,8 +2,7 @@
 
 Such a run has three players: the *teacher*, which is the agent that learned without the model; the
 model alone; and the search with the model as its prior. A trial decides between the first two: the
-one before the teaching or, with `fair_trial`, the last one. The search with the model takes over if
-it clearly leads on that trial's tasks.
+run's last one. The search with the model takes over if it clearly leads on that trial's tasks.
 """
 
 from __future__ import annotations
@@ -29,15 +28,11 @@ from pz_agents.priorzero.prior_trainer import (
     start_engines,
     start_ranks,
 )
-from pz_agents.priorzero.text.fair_trial import find_words
 from pz_agents.priorzero.text.imitation import ImitationTrainer, write_random_model
 from pz_agents.priorzero.text.on_planner import GuidedPlannerActor, GuidedPlannerSettings
 from pz_agents.priorzero.text.prior_weights import PriorWeights
 from pz_agents.priorzero.text.teaching import load_own_prior
-from pz_agents.priorzero.text.trial import (
-    STOP_Z,
-    find_leads,
-)
+from pz_agents.priorzero.text.trial import STOP_Z, find_leads, find_words
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout.evaluate import evaluate
 from pz_agents.runtime import Runtime
@@ -62,7 +57,7 @@ class TeachingState:
     trial: the last trial's result, in words.
     leader: the better player of the trial, as a ``mode`` of the agent.
     outcomes: of the leader as ``prior``, and of the search with the model as ``search``.
-    seeds: of the tasks of these outcomes, after a fair trial.
+    seeds: of the tasks of these outcomes.
     has_caught_up: a trial has ended the teaching, as the model plays as well as its teacher.
     """
 
@@ -112,7 +107,7 @@ class Student:
 
     Attributes:
         prior_trainer: holds the model and its prior, and trains it unless it is frozen.
-        known_words: of the episodes that any player has learned from, for a fair trial.
+        known_words: of the episodes that any player has learned from, for the trials.
         tutor: a linear policy that was fitted to hindsight labels, if the model imitates one.
     """
 
@@ -134,7 +129,7 @@ class Student:
         if not resumed and not settings.steps_without_model:
             self.state.end_step(0, next_phase="teaching")
         self.known_words: set[str] = set()
-        if resumed and settings.teaching.fair_trial:
+        if resumed and (resumed / _WORDS_FILE).is_file():
             self.known_words.update(read_json(resumed / _WORDS_FILE)["words"])
         self.tutor: WarmPolicy | None = None
         if resumed and self.state.has_tutor:
@@ -170,8 +165,7 @@ class Student:
 
     def note_words(self, episodes: Sequence[Played]) -> None:
         """Record the words of episodes that a player learns from."""
-        if self.settings.teaching.fair_trial:
-            self.known_words |= find_words(p for episode in episodes for p in episode.positions)
+        self.known_words |= find_words(p for episode in episodes for p in episode.positions)
 
     def build_guided(self, *, explore: bool) -> GuidedPlannerActor:
         """Build the actor that searches with the model as its prior."""
@@ -213,8 +207,7 @@ class Student:
     def save(self, folder: Path) -> None:
         """Write the phase, and a model that differs from `language.model`."""
         write_json(folder / "policy" / STATE_FILE, asdict(self.state))
-        if self.settings.teaching.fair_trial:
-            write_json(folder / _WORDS_FILE, {"words": sorted(self.known_words)})
+        write_json(folder / _WORDS_FILE, {"words": sorted(self.known_words)})
         if self.tutor and self.state.has_tutor:
             (folder / _TUTOR_FOLDER).mkdir()
             self.tutor.save(folder / _TUTOR_FOLDER)

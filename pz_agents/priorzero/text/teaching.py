@@ -75,12 +75,8 @@ class TeachingPhases(Settings):
     trial: bool = True
     """Whether the model first plays a few training tasks, and is taught only if it plays worse."""
 
-    fair_trial: bool = False
-    """Whether a trial after the teaching chooses the run's agent, on training tasks with new words.
-    Where too few have any, a pretrained model gets the ties. An untaught model gets it too."""
-
     stop_early: bool = False
-    """Whether the teaching ends once the model plays as well as its teacher in a `fair_trial`."""
+    """Whether the teaching ends once the model plays as well as its teacher in a trial."""
 
     guided_steps: int = Field(default=8, ge=0)
     """Steps after the teaching, in which the model is the prior of the search."""
@@ -90,12 +86,6 @@ class TeachingPhases(Settings):
 
     random_weights: bool = False
     """A control: the model begins with random weights in place of its own."""
-
-    @model_validator(mode="after")
-    def _check_stop(self) -> Self:
-        if self.stop_early and not self.fair_trial:
-            raise ValueError("`teaching.stop_early` needs teaching.fair_trial=true")
-        return self
 
 
 def list_states(episode: Episode, game: GameKind) -> Iterator[PriorInput]:

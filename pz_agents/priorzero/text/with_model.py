@@ -66,7 +66,7 @@ def load_taught_player(folder: Path, **kwargs: Any) -> TaughtPlannerAgent | Zero
     policy = policy_folder(folder)
     settings = read_settings(policy)
     language, template = settings.language, settings.language.template
-    if settings.teaching.fair_trial and template == "brief":
+    if template == "brief":
         template = NATIVE  # to write commands, an untaught model needs the rules and the list
     spec = str(trained_model(policy) or language.model)
     recorded = read_play_record(spec).agent_kwargs(evaluation=True)

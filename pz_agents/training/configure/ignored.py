@@ -69,8 +69,6 @@ def list_ignored(settings: RunSettings) -> Iterator[str]:
 def _find_reasons(values: Mapping[str, Any]) -> dict[str, str]:
     """Return the settings that have no effect, with the cause and what works."""
     reasons = {}
-    if values.get("return_to_states") is False:
-        reasons["replay_keeps_group_size"] = "without `return_to_states`"
     if not (values.get("reward_function") or values.get("reward_model")):
         reasons["env_reward"] = "without a `reward_function` or a `reward_model`"
     module = ALGORITHMS.get(values["algorithm"], "").partition(":")[0]

@@ -219,7 +219,7 @@ def _read_rl(name: str, given: Mapping[str, Any]) -> dict[str, Any]:
 
 def _keep_head_inputs(given: Mapping[str, Any], chosen: Mapping[str, Any]) -> Iterator[Source]:
     """Yield the features and the rewards that the heads of `start_from` were fitted to."""
-    if not (chosen.get("inherit_heads") and "improve" in chosen):
+    if not (given.get("start_from") and "improve" in chosen):
         return
     before = read_run_settings(str(given["start_from"])) or {}
     if before.get("root", {}).get("mode") == "improve":
@@ -318,11 +318,8 @@ def _list_cases(given: Mapping[str, Any], trainer: str, traits: list[GameTraits]
     # Go-Explore tells states apart by their score, so shaping would make each one new.
     if is_own and not any(game.is_fixed and game.is_shaped for game in traits):
         yield "own_rewards"
-    if trainer in _MCTS and not all(game.is_fixed for game in traits):
-        if len(traits) > 1:
-            yield "several_games"
-        if given.get("start_from"):
-            yield "started_from"
+    if trainer in _MCTS and len(traits) > 1 and not all(game.is_fixed for game in traits):
+        yield "several_games"
 
 
 def _has_own_game(given: Mapping[str, Any], trainer: str) -> bool:

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import base_name, learns_from_rewards, load_algorithm, name_algorithm
+from pz_agents.algorithms import learns_from_rewards
 from pz_agents.training.configure.cases import Start, explain, list_games
 from pz_agents.training.configure.env_probe import probe_one_game
 from pz_agents.training.configure.origins import Source
-from pz_envs.catalog import load_object
 
 _CHANCE = "the game has chance, or differs between episodes"
 
@@ -58,13 +57,4 @@ def plan_returning(given: Mapping[str, Any], start: Start, *, chooses_tasks: boo
     if obstacle:
         return ReturningPlan(False, [explain(obstacle, {"return_to_states": False})])
     sources.append(explain("every episode is the same game", {"return_to_states": True}))
-    if _has_own_credit(str(given.get("algorithm", "grpo"))):
-        reason = "your credit rule may count on `group_size`"
-        sources.append(explain(reason, {"replay_keeps_group_size": True}))
     return ReturningPlan(True, sources)
-
-
-def _has_own_credit(algorithm: str) -> bool:
-    if (base := base_name(algorithm)) == algorithm:
-        return False
-    return load_object(name_algorithm(algorithm)).credit is not load_algorithm(base).credit

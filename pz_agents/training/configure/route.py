@@ -35,11 +35,11 @@ from pz_agents.training.settings import FleetSettings, RankSettings, WeightSetti
 
 # fmt: off
 LATENT_SETTINGS = frozenset({
-    "branching", "drop_needless_penalty", "exploring", "frontier", "improve", "inherit_heads",
-    "learner", "llm_every", "loop_penalty", "loop_trial", "max_env_steps", "max_failed_collections",
-    "max_updates", "network", "normalize_rewards", "off_policy", "overlap", "phase",
-    "phase_updates", "reader", "replay", "replay_ratio", "root", "root_policy", "search_prior",
-    "targets", "tasks", "temperature", "text_encoder", "wm_every", "wm_llm_ratio",
+    "branching", "exploring", "frontier", "improve", "learner", "llm_every", "loop_penalty",
+    "loop_trial", "max_env_steps", "max_failed_collections", "max_updates", "network",
+    "normalize_rewards", "off_policy", "overlap", "phase", "phase_updates", "reader", "replay",
+    "replay_ratio", "root", "root_policy", "search_prior", "targets", "tasks", "temperature",
+    "text_encoder", "wm_every", "wm_llm_ratio",
 })
 TEXT_SETTINGS = frozenset({
     "batch_size", "capacity", "expansions", "layers", "learning_rate", "memory",

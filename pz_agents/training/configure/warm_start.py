@@ -50,7 +50,7 @@ def _plan_teaching(given: Mapping[str, Any], model: str, steps_before: int) -> I
     learner = given.get("language_learner", {})
     is_trained = learner is not None and model.partition(":")[0] not in KINDS
     is_smoke_run = bool(TRIALS.intersection(split_names(given["preset"])))
-    names = ["late_model"] if is_smoke_run else ["late_model", "fair_trial"]
+    names = ["late_model"]
     if is_trained and not is_smoke_run:
         names.append("recovery")
         if is_large(model) and _has_gpu(given):
@@ -68,7 +68,7 @@ def _plan_teaching(given: Mapping[str, Any], model: str, steps_before: int) -> I
     else:
         steps = steps_before + (phases["steps"] if is_trained else 1) + phases["guided_steps"]
         yield explain("the steps of all phases", {"steps": steps})
-        if is_trained and phases.get("fair_trial") and "steps" not in given.get("teaching", {}):
+        if is_trained and not is_smoke_run and "steps" not in given.get("teaching", {}):
             yield explain("`teaching.steps` is not given", {"teaching": {"stop_early": True}})
     if phases.get("random_weights") or is_smoke_run:
         yield explain("the model is to learn in any case", {"teaching": {"trial": False}})

@@ -119,9 +119,9 @@ class Improvement(UniZero):
         self.heads.load_policy(policy)
 
     def start_from(self, policy: Path) -> None:
-        """With `inherit_heads`, take over the heads of a run that read the same features."""
+        """Take over the heads of a run that read the same features."""
         super().start_from(policy)
-        if not (self.settings.inherit_heads and (policy / HEAD_FILE).is_file()):
+        if not (policy / HEAD_FILE).is_file():
             return
         before, now = read_settings(policy), self.settings
         if before.encoder != now.encoder or before.improve.quotes != now.improve.quotes:

@@ -104,6 +104,8 @@ def test_random_play_lasts_until_player_is_ahead():
     record.observe(episodes(1, won=True) + episodes(1, won=True, is_random=True))
     assert record.choose_share(is_rising=True) > 0.5
     record.observe(episodes(2, won=True))
+    assert record.choose_share(is_rising=False) > 0.5
+    record.observe(episodes(8, won=True))
     assert record.choose_share(is_rising=False) == 0
 
 
@@ -120,12 +122,12 @@ def test_random_play_lasts_until_player_is_ahead():
 )
 def test_lead_must_be_clear(wins, random_wins, random_episodes, is_ahead):
     played = [True] * wins + [False] * (120 - wins)
-    record = FirstWin(played, played, random_episodes, random_wins, needs_clear_lead=True)
+    record = FirstWin(played, played, random_episodes, random_wins)
     assert record.is_ahead == is_ahead
 
 
 def test_lucky_random_win_settles_nothing():
-    record = FirstWin(needs_clear_lead=True)
+    record = FirstWin()
     record.observe(episodes(120) + episodes(1, won=True, is_random=True))
     assert not record.is_settled
     record.observe(episodes(119, is_random=True))
@@ -136,12 +138,6 @@ def test_lucky_warm_start_is_no_prior(recommended, tmp_path):
     lines, policy, _ = take_warm_phase(recommended("Lottery"), tmp_path)
     assert any(line.get("collector_iter/random_mean") for line in lines)
     assert not policy.is_prior
-
-
-def test_config_of_format_10_keeps_any_lead(recommended):
-    values = recommended("Sign").resolved() | {"format_version": 10}
-    assert values["warm_start"].pop("clear_lead")
-    assert not settings_of(values).warm_start.clear_lead
 
 
 def test_partial_credit_delays_and_limits_random_play():

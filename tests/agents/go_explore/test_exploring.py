@@ -226,16 +226,15 @@ def prior_for_lock(nats):
     return SimpleNamespace(settings=asked, score_actions=score_actions)
 
 
-@pytest.mark.parametrize("is_on", [True, False])
-def test_prior_first_records_the_route_of_a_hesitant_prior(tmp_path, is_on):
-    parts = {"prior_first": is_on, "returns": False, "novelty": False}
+def test_first_episode_records_the_route_of_a_hesitant_prior(tmp_path):
+    parts = {"returns": False, "novelty": False}
     trainer, episodes = collect(tmp_path, prior_for_lock(0.01), **parts)
-    assert [episode.reward for episode in episodes] == [10 * is_on] + [0] * (len(episodes) - 1)
+    assert [episode.reward for episode in episodes] == [10] + [0] * (len(episodes) - 1)
     [graph] = trainer.latent.method.graphs.values()
-    assert [end.state.score for end in graph.committed_ends] == [10] * is_on
+    assert [end.state.score for end in graph.committed_ends] == [10]
 
 
-def test_prior_first_hands_over_to_the_search_50_turns_after_its_last_gain(tmp_path):
+def test_prior_hands_over_to_the_search_50_turns_after_its_last_gain(tmp_path):
     def visit_lair_once(moments):
         wanted = ["west" if x.turn else "east" for x in moments]
         lists = [np.array(x.commands) for x in moments]
@@ -243,7 +242,7 @@ def test_prior_first_hands_over_to_the_search_50_turns_after_its_last_gain(tmp_p
 
     prior = prior_for_lock(0)
     prior.score_actions = visit_lair_once
-    _, episodes = collect(tmp_path, prior, LAIR, prior_first=True, grow_to=53)
+    _, episodes = collect(tmp_path, prior, LAIR, grow_to=53)
     assert [len(x.search.visits) > 0 for x in episodes[0].choices] == [False] * 51 + [True] * 2
 
 
@@ -301,7 +300,7 @@ def test_evaluation_leaves_a_loop_while_it_expects_a_reward(value, leaves):
 )
 @pytest.mark.quick
 def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, changes):
-    updates = {"new_best_updates": 1, "fit_updates": 2, "prior_first": True}
+    updates = {"new_best_updates": 1, "fit_updates": 2}
     sizes = {"steps": 3, "turns_per_step": 30, "exploring": updates}
     chosen = settings(env=OTHER_HOUSE, **sizes, **changes)
     train(chosen, tmp_path / "whole")

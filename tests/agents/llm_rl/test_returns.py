@@ -205,11 +205,6 @@ def test_recommended_gives_a_route_the_games_turn_limit():
     assert build(max_turns=7).max_turns == 7
 
 
-def test_recommended_keeps_the_group_size_for_a_users_credit_rule():
-    assert build(algorithm=f"{cave.__file__}:PAIRS").replay_keeps_group_size
-    assert not build(algorithm=f"{cave.__file__}:COUNTING").replay_keeps_group_size
-
-
 def test_recommended_does_not_return_in_new_tasks():
     assert not build("pz/NumberLine-v0").return_to_states
 
@@ -239,7 +234,7 @@ def test_resumed_run_has_the_same_bytes(micro, tmp_path, algorithm):
 
 @pytest.mark.slow
 def test_replay_can_take_the_place_of_an_attempt(micro, tmp_path):
-    train(small(micro, algorithm=f"{cave.__file__}:PAIRS", replay_keeps_group_size=True), tmp_path)
+    train(small(micro, algorithm=f"{cave.__file__}:PAIRS"), tmp_path)
     assert '"replay"' in (tmp_path / "rollouts.jsonl").read_text()
 
 

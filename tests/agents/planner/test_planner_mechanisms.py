@@ -144,16 +144,11 @@ def test_the_policy_head_imitates_the_best_episodes_and_decides_between_equal_va
 
 
 @pytest.mark.parametrize(
-    ("profile", "is_on", "favourite"),
-    [
-        (Profile(remembers=True), True, "a"),
-        (Profile(has_chance=True), True, "a"),
-        (Profile(remembers=True), False, "b"),
-        (Profile(), True, "b"),
-    ],
+    ("profile", "favourite"),
+    [(Profile(remembers=True), "a"), (Profile(has_chance=True), "a"), (Profile(), "b")],
 )
-def test_policy_head_prefers_sure_wins_to_lucky_guesses(profile, is_on, favourite):
-    policy = policy_with(profile, imitate_above_mean=is_on)
+def test_policy_head_prefers_sure_wins_to_lucky_guesses(profile, favourite):
+    policy = policy_with(profile)
     careful = [episode("xy", "a", [0.9], terminated=True) for _ in range(8)]
     guesses = [episode("xy", "b", [float(n < 5)], terminated=True) for n in range(8)]
     policy.words.add(one.words(policy.view) for one in careful)
@@ -161,6 +156,18 @@ def test_policy_head_prefers_sure_wins_to_lucky_guesses(profile, is_on, favourit
         learn(policy, careful + guesses)
     prior = evaluate(policy).node.prior
     assert max(prior, key=prior.get) == favourite
+
+
+def test_policy_head_imitates_the_best_quarter_of_a_fixed_game():
+    policy = policy_with(Profile(remembers=True))
+    rewards = [("a", 0.9)] * 8 + [("b", 1.0)] * 5 + [("c", 0.0)] * 3
+    lists = [("a", "b", "c")] * 2
+    played = [episode("xy", name, [reward], lists, terminated=True) for name, reward in rewards]
+    policy.words.add(one.words(policy.view) for one in played)
+    for _ in range(3):
+        learn(policy, played)
+    prior = evaluate(policy).node.prior
+    assert prior["b"] > prior["a"]
 
 
 def test_imitation_leaves_out_loops_and_what_follows_the_last_progress():

@@ -16,10 +16,10 @@ from pz_agents.models import load_model
 from pz_agents.planner.replay import Episode
 from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.priorzero.rows import make_conversation_rows
-from pz_agents.priorzero.text.fair_trial import FairTrial, put_repeats_last
 from pz_agents.priorzero.text.hindsight import find_labels
 from pz_agents.priorzero.text.shortening import find_revealing, select_best, shorten
-from pz_agents.priorzero.text.student import read_player
+from pz_agents.priorzero.text.student import TeachingState, read_player
+from pz_agents.priorzero.text.trial import Trial, put_repeats_last
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
@@ -92,7 +92,7 @@ def test_fair_trial_breaks_ties(teacher, model, are_new, is_pretrained, prefers_
         [Played(rewards=(float(n in won),), env_seed=n, success=n in won) for n in range(64)]
         for won in (teacher, model)
     )
-    assert FairTrial(*played, are_new, is_pretrained).prefers_model == prefers_model
+    assert Trial(*played, are_new, is_pretrained).prefers_model == prefers_model
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,6 @@ def test_fair_trial_breaks_ties(teacher, model, are_new, is_pretrained, prefers_
         ({}, 16, True),
         ({"preset_gpus": "1x80"}, 64, True),
         ({"teaching": {"steps": 3}}, 3, False),
-        ({"teaching": {"fair_trial": False}}, 16, False),
         ({"steps": 40}, 10, False),
     ],
 )
@@ -153,7 +152,6 @@ def test_preset_teaches_a_hub_model(given, is_taught):
         ({"language": {"kind": "learned"}}, "takes no `warm_start`"),
         ({"envs": ["pz/NumberLine-v0"]}, "one game"),
         ({"warm_start": "none"}, "need both"),
-        ({"teaching": {"fair_trial": False, "stop_early": True}}, "needs teaching.fair_trial"),
         ({"colocate_all": True}, "engines is 0"),
     ],
 )
@@ -183,14 +181,19 @@ def test_taught_model_gets_the_tie(run):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("env", "is_fair", "player"),
-    [(LAMPS, True, "llm"), (LAMPS, False, "teacher"), ("lamps:NamedLamps", True, "teacher")],
-)
-def test_frozen_model_gets_ties_on_known_words(tmp_path, env, is_fair, player):
+@pytest.mark.parametrize(("env", "player"), [(LAMPS, "llm"), ("lamps:NamedLamps", "teacher")])
+def test_frozen_model_gets_ties_on_known_words(tmp_path, env, player):
     frozen = {"language": {"kind": "lamps:GoodPrior"}, "language_learner": None}
-    phases = {"steps": 10, "warm_start": {"steps": 8}, "teaching": {"fair_trial": is_fair}}
+    phases = {"steps": 10, "warm_start": {"steps": 8}}
     assert read_player(train(taught(env=env, **frozen, **phases), tmp_path)) == player
+
+
+@pytest.mark.slow
+def test_smoke_run_has_no_trial(tmp_path):
+    policy = train(taught(preset="recommended,smoke"), tmp_path)
+    state = TeachingState.read(policy)
+    assert state.is_taught
+    assert not state.trial
 
 
 @pytest.mark.slow

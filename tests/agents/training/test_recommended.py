@@ -115,16 +115,6 @@ def test_probe_tells_a_fixed_game(door, varies):
     assert (getattr(settings, "exploring", None) is None) == bool(varies)
 
 
-@pytest.mark.parametrize("algorithm", ["priorzero", "priorzero-ppo"])
-def test_prior_plays_first_in_a_fixed_game(door, algorithm):
-    assert build(algorithm, door).exploring.prior_first
-
-
-@pytest.mark.parametrize("algorithm", ["priorzero", "priorzero-planner", "planner"])
-def test_policy_head_imitates_above_the_mean_in_new_tasks(door, algorithm):
-    assert build(algorithm, door, env_kwargs={"varies": "dice"}).tuning.imitate_above_mean
-
-
 def test_short_lists_only_where_they_can_win():
     assert build("unizero", "pz/ScienceWorld-v0").env_kwargs == {
         "task": "find-non-living-thing",
