@@ -10,8 +10,8 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from pz_agents._legacy.old_rooms import OldRooms
 from pz_agents.acting._rooms import Rooms
+from pz_agents.acting._title_rooms import TitleRooms
 from pz_agents.acting.returns import RewardScore
 from pz_agents.acting.root_prior import (
     OFFER,
@@ -174,7 +174,7 @@ class BaseActor:
         moment = self._moment(slot, observation, info, before)
         commands, score = moment.commands, float(info["score"])
         if before is None:
-            self._rooms[slot] = OldRooms() if self._play.old_rooms else Rooms()
+            self._rooms[slot] = TitleRooms() if self._play.old_rooms else Rooms()
             self._visits[slot].clear()
         rooms = self._rooms[slot]
         rooms.read(observation, commands, "" if before is None else self._texts.string(before))

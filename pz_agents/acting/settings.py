@@ -38,7 +38,7 @@ class PlaySettings(RunSettings):
     episode has met them. A network can then learn a route that passes a state several times."""
 
     old_rooms: bool = False
-    """Read rooms as releases up to 0.6.0 did. What those have stored gets this when it is read."""
+    """Whether every title names a room. pz sets it for a stored policy that was trained so."""
 
     learns_from: Literal["score", "reward"] = "score"
     """What a turn earns. `score`: its gain in score. `reward`: the game's reward or, where that is

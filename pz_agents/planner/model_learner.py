@@ -50,7 +50,7 @@ class Record:
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Record:
-        """Return the record that was stored as ``plain``; pz 0.4.0 stored more."""
+        """Return the record that was stored as ``plain``, without its unknown keys."""
         return cls(plain["accuracies"], plain["events"], plain["misses"])
 
     @property

@@ -12,7 +12,6 @@ import numpy as np
 import torch
 from torch import nn
 
-from pz_agents._legacy.planner_tokens import TOKENIZER_OF_0_4
 from pz_agents.acting.policy_files import load_weights
 from pz_agents.planner.critic import Critic, Inputs, count_tries
 from pz_agents.planner.graph import Node
@@ -22,11 +21,12 @@ from pz_agents.planner.profile import Profile
 from pz_agents.planner.reader.encoding import Batch, encode
 from pz_agents.planner.reader.memory import State
 from pz_agents.planner.reader.network import BoardWeights
+from pz_agents.planner.reader.plain_tokens import PLAIN_TOKENIZER
 from pz_agents.planner.reader.tokens import TOKENIZER
 from pz_agents.planner.reader.vocabulary import Vocabulary
 from pz_agents.planner.replay import View
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.planner.tuning import WITHOUT_LATER_MECHANISMS
+from pz_agents.planner.tuning import PLAIN_TUNING
 from pz_agents.planner.world_model import Classes, Prediction, WorldModel
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.errors import DataError
@@ -47,10 +47,11 @@ class Policy(nn.Module):
     Attributes:
         route: the best episode of a fixed game; else empty.
         known_wins: the kept graph's ways to a win, in a game with many starts.
-        is_legacy: whether the networks are those of pz 0.4.0.
+        is_plain: whether the networks have ``PLAIN_TOKENIZER`` and ``PLAIN_TUNING``.
     """
 
-    known_wins: KnownWins = {}  # noqa: RUF012 - never changed in place; also for pickles of 0.9.0
+    known_wins: KnownWins = {}  # noqa: RUF012 - never changed in place; a pickle may lack it
+    is_plain = False
 
     def __init__(self, settings: PlannerSettings, text_prior: TextPrior | None = None) -> None:
         super().__init__()
@@ -58,7 +59,7 @@ class Policy(nn.Module):
         self.words, self.classes = Vocabulary(), Classes()
         self.profile = Profile(remembers=settings.memory == "always")
         self.route: Route = []
-        self._build(is_legacy=False)
+        self._build(is_plain=False)
 
     @property
     def view(self) -> View:
@@ -134,7 +135,7 @@ class Policy(nn.Module):
             "classes": self.classes.state(),
             "route": self.route,
             "known_wins": self.known_wins,
-            "is_legacy": self.is_legacy,
+            "is_plain": self.is_plain,
         }
         write_json(folder / "planner.json", state)
         torch.save(self.state_dict(), folder / "model.pt")
@@ -154,15 +155,15 @@ class Policy(nn.Module):
             self.known_wins = {key: (command, turn) for key, (command, turn) in known.items()}
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise DataError(f"{folder / 'planner.json'} is damaged: {error!r}") from None
-        if state.get("is_legacy", True):
-            self._build(is_legacy=True)
+        if state.get("is_plain", True):
+            self._build(is_plain=True)
         load_weights(self, folder)
 
-    def _build(self, *, is_legacy: bool) -> None:
+    def _build(self, *, is_plain: bool) -> None:
         settings, width = self._settings, self._settings.width
-        changes = WITHOUT_LATER_MECHANISMS if is_legacy else {}
-        self.tokenizer = TOKENIZER_OF_0_4 if is_legacy else TOKENIZER
-        self.is_legacy, self.tuning = is_legacy, settings.tuning.model_copy(update=changes)
+        changes = PLAIN_TUNING if is_plain else {}
+        self.tokenizer = PLAIN_TOKENIZER if is_plain else TOKENIZER
+        self.is_plain, self.tuning = is_plain, settings.tuning.model_copy(update=changes)
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(derive_seed(settings.seed, "weights"))
             self.critic = Critic(width, settings.layers)

@@ -122,10 +122,10 @@ class Tuning(Settings):
     Switch it off where stopping early for a part of the score can be the best play."""
 
 
-WITHOUT_LATER_MECHANISMS = {
+PLAIN_TUNING = {
     **dict.fromkeys(("refusal_penalty", "policy_loss", "chance_weight", "least_gap"), 0.0),
     **dict.fromkeys(("drop_messages", "board_features", "kept_graph", "count_tries"), False),
     **dict.fromkeys(("known_commands", "revealed_tokens"), 0),
     "drop_partial_credit": False,
 }
-"""What a planner of pz 0.4.0 plays and learns with: its networks were not trained with more."""
+"""What a planner whose file says `is_plain` plays and learns with: it was trained with no more."""

@@ -16,12 +16,12 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from pz_agents._legacy.planner_tokens import TOKENIZER_OF_0_4
 from pz_agents.planner.reader import vocabulary
 from pz_agents.planner.reader.encoding import encode
 from pz_agents.planner.reader.kernels import Ints
 from pz_agents.planner.reader.memory import History, State
 from pz_agents.planner.reader.network import Reader
+from pz_agents.planner.reader.plain_tokens import PLAIN_TOKENIZER
 from pz_agents.worldmodel.network import LIMIT, NetworkSettings, WorldModel, mlp
 from pz_agents.worldmodel.texts import Texts
 
@@ -95,4 +95,4 @@ def make_world_model(settings: NetworkSettings) -> tuple[WorldModel, Texts]:
 @lru_cache(2**14)
 def _state_of(text: str) -> State:
     # Stored world models do not record their tokenizer, so it stays the same.
-    return History("", (), remembers=False, tokenizer=TOKENIZER_OF_0_4).observe(text, ())
+    return History("", (), remembers=False, tokenizer=PLAIN_TOKENIZER).observe(text, ())

@@ -10,8 +10,8 @@ The state lists A commands, and e is small. The prior is of one of two sorts:
   adds to its logits what the state and the past tell, and decides which edges are expanded.
 
 The run measures the weight w by discounted return (``prior_weights.py``), so a prior that misleads
-is turned off. Runs of pz 0.4.0 go on as they began: by plain return, with a prior that leaves the
-edges alone.
+is turned off. A planner that `is_plain` measures it by undiscounted return, and its prior leaves
+the edges alone.
 """
 
 from __future__ import annotations
@@ -273,7 +273,7 @@ class GuidedPlannerActor(PlannerActor):
     def finish(self, position: Position) -> None:
         """Also note the episode's return."""
         super().finish(position)
-        discount = 1.0 if self._policy.is_legacy else self._policy.profile.discount
+        discount = 1.0 if self._policy.is_plain else self._policy.profile.discount
         value = discounted_returns(self.finished[-1].episode.rewards, discount)[0]
         if self.finished[-1].exploration.is_by_scores:
             self.returns.append((self._drawn[position.slot], value))
@@ -291,7 +291,7 @@ class GuidedPlannerActor(PlannerActor):
             if answer.scores is not None:
                 scores = weights[number] * _smoothed_log(softmax(answer.scores / self._temperature))
                 opinions[number] = replace(answer, scores=scores)
-                if not self._policy.is_legacy:
+                if not self._policy.is_plain:
                     self._guide_search(positions[number], scores)
         return opinions
 

@@ -1,4 +1,4 @@
-"""Reads rooms as releases up to 0.6.0 did: their networks and graphs know rooms by those names."""
+"""Names rooms by every title, for a policy with `old_rooms`, which knows them by those names."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pz_agents.acting import _rooms
 _TITLE = re.compile(r"(?!(An?|Some) [a-z])[<=\- ]*[A-Z0-9][^\n:/]{0,58}[A-Za-z0-9)>=\-]")
 
 
-class OldRooms(_rooms.Rooms):
+class TitleRooms(_rooms.Rooms):
     """Takes every title for a heading, and counts no steps.
 
     Until it has met a title, the first sentence after a move names the room.

@@ -1,7 +1,7 @@
-"""The tokenizer of 0.4.0. A planner of that release knows its tokens, and no others.
+"""The plain tokenizer, of `reader=tokens` and of a planner whose file says `is_plain`.
 
-It differs from today's in colour codes, combining marks, scripts without blanks, boards of letters,
-and commands that differ only in case.
+It differs from ``tokens.py`` in colour codes, combining marks, scripts without blanks, boards of
+letters, and commands that differ only in case.
 """
 
 from __future__ import annotations
@@ -56,4 +56,4 @@ def _lacks_words(line: str) -> bool:
     return ": " not in line and not pattern.search(line)
 
 
-TOKENIZER_OF_0_4 = Tokenizer(_tokenize, lambda commands: tuple(map(_tokenize_line, commands)))
+PLAIN_TOKENIZER = Tokenizer(_tokenize, lambda commands: tuple(map(_tokenize_line, commands)))
