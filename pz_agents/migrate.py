@@ -19,7 +19,6 @@ _DELETED_SETTINGS: Mapping[str, tuple[str, ...]] = {
     "warm_start": ("clear_lead", "adaptive_stop", "random_play"),
     "tuning": ("seek_wins", "imitate_above_mean"),
     "exploring": ("prior_first",),
-    "frontier": ("prior_first",),
     "teaching": ("fair_trial",),
 }
 """By section, the switches that went with format 13. A stored run goes on as if each were on."""
@@ -203,6 +202,22 @@ def upgrade_language_state(saved: Mapping[str, Any]) -> dict[str, Any]:
 def upgrade_ppo_state(saved: Mapping[str, Any], optimizer: Mapping[str, Any]) -> dict[str, Any]:
     """Return a state of `priorzero-ppo` in format 0, whose ``optimizer`` had its own file."""
     return {**saved, "policy": {**saved, "optimizer": optimizer, "state": saved["learner"]}}
+
+
+def upgrade_planner(saved: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what a ``planner.json`` of any format holds.
+
+    A planner of format 4 is plain. Formats 5 to 12 had another name for `is_plain`.
+    """
+    values = {"route": [], "known_wins": {}, **saved}
+    values.setdefault("is_plain", values.pop("is_legacy", True))
+    return values
+
+
+def upgrade_warm_start_phase(saved: Mapping[str, Any], games: int) -> dict[str, Any]:
+    """Return the phase of a warm start in so many ``games``; format 9 lacks some evidence."""
+    empty = {"validation_trend": {}, "first_wins": [{}] * games, "best_returns": [{}] * games}
+    return {**empty, **saved}
 
 
 def upgrade_observations(states: Sequence[str], instruction: str | None) -> tuple[str, ...]:

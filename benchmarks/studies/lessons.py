@@ -45,7 +45,7 @@ WITHOUT = {
 
 
 def teach(without: str, seed: int, run: Path) -> None:
-    """Train in ``run``, without the trials and the guided search, which leave the model alone."""
+    """Train in ``run``, without the first trial and the guided search, which teach nothing."""
     with WITHOUT[without]:
         pz_agents.train(
             algorithm="priorzero",
@@ -55,7 +55,7 @@ def teach(without: str, seed: int, run: Path) -> None:
             seed=seed,
             max_turns=LIMITS.turns,
             verdict_episodes=0,
-            teaching={"trial": False, "fair_trial": False, "guided_steps": 0},
+            teaching={"trial": False, "stop_early": False, "guided_steps": 0},
             out=run,
         )
 

@@ -13,6 +13,7 @@ import torch
 from torch import nn
 
 from pz_agents.acting.policy_files import load_weights
+from pz_agents.migrate import upgrade_planner
 from pz_agents.planner.critic import Critic, Inputs, count_tries
 from pz_agents.planner.graph import Node
 from pz_agents.planner.kept_graph import KnownWins, Route
@@ -146,16 +147,16 @@ class Policy(nn.Module):
         Raises:
             DataError: a file is missing or damaged.
         """
-        state = read_json(folder / "planner.json")
+        state = upgrade_planner(read_json(folder / "planner.json"))
         try:
             self.words, self.classes = Vocabulary(state["words"]), Classes(state["classes"])
             self.profile = Profile.of(state["profile"])
-            self.route = [(shown, command) for shown, command in state.get("route", ())]
-            known = state.get("known_wins", {})
+            self.route = [(shown, command) for shown, command in state["route"]]
+            known = state["known_wins"]
             self.known_wins = {key: (command, turn) for key, (command, turn) in known.items()}
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise DataError(f"{folder / 'planner.json'} is damaged: {error!r}") from None
-        if state.get("is_plain", True):
+        if state["is_plain"]:
             self._build(is_plain=True)
         load_weights(self, folder)
 

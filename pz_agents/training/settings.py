@@ -539,10 +539,6 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """In one fixed game, start most groups in states that were reached before, and replay the best
     episode. A game without snapshots, or with chance, is trained as without it."""
 
-    replay_keeps_group_size: bool = False
-    """With `return_to_states`, a replay replaces the last attempt of its group; else it is added.
-    `recommended` sets it for your own credit rule."""
-
     concurrency: int = pydantic.Field(default=256, ge=1)
     """Episodes alive at once."""
 

@@ -36,6 +36,7 @@ from pz_agents.acting.warm_start.validation import (
     is_clear_lead,
     win_rate,
 )
+from pz_agents.migrate import upgrade_warm_start_phase
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.progress import Stage, announce
 from pz_agents.worldmodel.texts import Texts
@@ -339,14 +340,13 @@ class WarmStart:
             self._learner.save(folder / _LEARNER_FILE)
 
     def _load(self, folder: Path) -> None:
-        state = read_json(folder / _PHASE_FILE)
+        state = upgrade_warm_start_phase(read_json(folder / _PHASE_FILE), len(self._settings.games))
         progress = state["progress"]
         self._trend = Trend(returns=progress.pop("returns"), wins=progress.pop("wins"))
         self._progress = _Progress(**progress)
-        if "first_wins" in state:  # since format 10
-            self._validation_trend = Trend(**state["validation_trend"])
-            self._first_wins = [FirstWin(**game) for game in state["first_wins"]]
-            self._best_returns = [BestReturns(**game) for game in state["best_returns"]]
+        self._validation_trend = Trend(**state["validation_trend"])
+        self._first_wins = [FirstWin(**game) for game in state["first_wins"]]
+        self._best_returns = [BestReturns(**game) for game in state["best_returns"]]
         self._scales = RewardScales(state["scales"])
         self._validation = Validation.of(state["validation"])
         if self.is_learning:

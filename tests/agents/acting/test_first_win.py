@@ -205,10 +205,12 @@ def test_loop_penalty_needs_loops(terminated):
     assert trial.penalizes != terminated
 
 
-@pytest.mark.parametrize(("given", "penalty"), [({}, 0), ({"preset": "smoke"}, 1)])
-def test_only_recommended_drops_needless_penalty(given, penalty):
+@pytest.mark.parametrize(
+    ("given", "penalty"), [({}, 0), ({"language": "none", "warm_start": "none"}, 1)]
+)
+def test_needless_penalty_yields_to_a_language_model(given, penalty):
     values = {"algorithm": "priorzero", "preset": "recommended", "env": "pz/NumberLine-v0"}
-    values |= {"model": "mini", "loop_penalty": 2, "loop_trial": True}
+    values |= {"language": {"model": "mini"}, "loop_penalty": 2, "loop_trial": True}
     played = [Played(terminated=True, statistics={LOOP_PENALTY: n % 2}) for n in range(20)]
     metrics = UniZero(settings_of(values | given)).after_collection(played, None)
     assert metrics["trust/loop_penalty"] == penalty

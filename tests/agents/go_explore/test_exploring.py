@@ -11,7 +11,7 @@ import pz_agents
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
 from pz_agents.go_explore.backups import Backups
-from pz_agents.go_explore.exploring_actors import LoopAvoidingActor
+from pz_agents.go_explore.exploring_actors import ExploringActor, LoopAvoidingActor
 from pz_agents.go_explore.fitting import ImitationErrors
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.safe_loops import SafeLoops
@@ -234,6 +234,13 @@ def test_first_episode_records_the_route_of_a_hesitant_prior(tmp_path):
     assert [end.state.score for end in graph.committed_ends] == [10]
 
 
+def test_prior_plays_only_the_first_of_many_starts(tmp_path):
+    prior = prior_for_lock(0)
+    prior.score_actions = lambda moments: [ActionScores(np.zeros(len(x.commands))) for x in moments]
+    _, episodes = collect(tmp_path, prior, "lamps:NamedLamps")
+    assert [len(x.choices[0].search.visits) for x in episodes].count(0) == 1 < len(episodes)
+
+
 def test_prior_hands_over_to_the_search_50_turns_after_its_last_gain(tmp_path):
     def visit_lair_once(moments):
         wanted = ["west" if x.turn else "east" for x in moments]
@@ -246,7 +253,9 @@ def test_prior_hands_over_to_the_search_50_turns_after_its_last_gain(tmp_path):
     assert [len(x.search.visits) > 0 for x in episodes[0].choices] == [False] * 51 + [True] * 2
 
 
-def test_a_good_prior_finds_the_code_sooner_and_a_wrong_one_does_not_hide_it(tmp_path):
+def test_a_good_prior_finds_the_code_sooner_and_a_wrong_one_does_not_hide_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(ExploringActor, "_follow_prior", lambda *_: {})  # only novelty counts
+
     def first_win(nats, **parts):
         prior = prior_for_lock(nats)
         return [episode.reward for episode in collect(tmp_path, prior, **parts)[1]].index(10)

@@ -190,7 +190,7 @@ def test_frozen_model_gets_ties_on_known_words(tmp_path, env, player):
 
 @pytest.mark.slow
 def test_smoke_run_has_no_trial(tmp_path):
-    policy = train(taught(preset="recommended,smoke"), tmp_path)
+    policy = train(taught(preset="recommended,smoke", episodes_per_step=40), tmp_path)
     state = TeachingState.read(policy)
     assert state.is_taught
     assert not state.trial
