@@ -38,7 +38,7 @@ def test_a_turn_has_both_priors_their_mix_the_reply_and_the_best_line(tmp_path):
 
 def test_proposals_from_training_keep_their_reply_and_cost_no_request(tmp_path):
     reply = "1. open safe\n2. sing"
-    step, requests = first_turn(tmp_path, ESCAPE, reply)
+    step, requests = first_turn(tmp_path, ESCAPE, reply, turns_per_step=6)  # none is due again
     assert (step.notes["llm_reply"], step.notes["proposed"]) == (reply, ["open safe", "sing"])
     assert requests == 0
 
