@@ -18,7 +18,7 @@ class Agent(Protocol):
 
     Optional attributes, which a function agent may have too:
         needs_admissible_commands: True asks the environment to list them in ``info``. Where it is
-            absent, ``load_agent`` sets it for an agent whose code reads them.
+            absent, ``load_agent`` sets it for a user's agent.
         reset_options: options for ``env.reset`` (the expert uses ``{"expert": True}``).
         one_episode_at_a_time: True plays episodes one after another, as a Gymnasium loop does.
             It is the default of a function; one without a memory is faster with False.

@@ -14,7 +14,7 @@ import numpy as np
 from gymnasium import spaces
 
 from pz_envs._layers import list_wrappers
-from pz_envs._legacy.text_actions import takes_text
+from pz_envs.errors import EnvError, PzError
 
 TOY_TEXT_ACTIONS = {
     "FrozenLakeEnv": ("left", "down", "right", "up"),
@@ -42,14 +42,24 @@ class Actions:
         self._names: dict[str, int] | None = None
         self._listed: dict[str, Any] = {}
         self._inner: list[int] = []
-        self._was_reset = False
-        self._look_for_text()
+        if isinstance(self.space, spaces.Discrete) and self.space.n == 1:
+            self.space = spaces.Text(1)  # one action is no choice, so the space is a placeholder
 
-    def note_reset(self) -> None:
-        """Look again whether the game takes text: its first ``reset`` may have set its words."""
-        if not self._was_reset:
-            self._was_reset = True
-            self._look_for_text()
+    def step(self, action: Any) -> tuple[Any, ...]:
+        """Return what the game's ``step`` gives.
+
+        Raises:
+            EnvError: the game fails as if it had expected another kind of action.
+        """
+        try:
+            return self._env.step(action)
+        except (AttributeError, LookupError, TypeError, ValueError) as error:
+            if isinstance(action, str) or isinstance(error, PzError):
+                raise
+            raise EnvError(
+                f"{type(self._env.unwrapped).__name__}.step({action!r:.60}) raised {error!r}. Its "
+                f"action space is {self.space}; if it takes text, declare a gymnasium.spaces.Text"
+            ) from error
 
     def check_name(self, command: str) -> None:
         """Warn if one of Gymnasium's own games has just taken another action than was named."""
@@ -99,10 +109,6 @@ class Actions:
         space = copy.deepcopy(self.space)
         space.seed(int(rng.integers(2**31)))
         return json.dumps(space.sample(), default=lambda value: value.tolist())
-
-    def _look_for_text(self) -> None:
-        if not isinstance(self.space, spaces.Text) and takes_text(self._env):
-            self.space = spaces.Text(1)
 
     def _pair(self, item: Any) -> tuple[str, Any]:
         """Return the command and the action of something that a game lists."""

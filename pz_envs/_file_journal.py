@@ -32,7 +32,7 @@ from pz_envs.user_modules import is_library_file, is_pz_module
 
 Kind = Literal["read", "write", "list", "read_by_pz", "unobserved", "spawned"]
 """``unobserved`` has no path: a program or a compiled library ran, and may have opened anything.
-Neither has ``spawned``: a new Python process ran the user's code without the hook."""
+Neither has ``spawned``: the user's code started a program or a new Python, which has no hook."""
 
 _Caller = Literal["user", "library", "pz_for_user", "pz", "inspection"]
 
@@ -233,6 +233,7 @@ class _Recorder:
         elif target and (caller := self._find_caller(frame)) != "pz":
             self.append("unobserved")
             if caller == "user":
+                self.append("spawned")
                 self._program_began = min(self._program_began, time.time() - _CLOCK_TICK)
 
     def _locate(self, name: Any) -> str:

@@ -627,7 +627,6 @@ class AdaptedEnv(TextEnv):
         given = {key: value for key, value in options.items() if key != "expert"}
         # Many environments hand their seed to NumPy's old generator, which takes 32 bits.
         observation, info = self._env.reset(seed=seed % 2**31, options=given or None)
-        self._actions.note_reset()
         self._total = 0.0
         self._max_score = float(info.get("max_score", 1.0 if "success" in info else 0.0))
         is_text = as_text(observation) is not None
@@ -659,7 +658,7 @@ class AdaptedEnv(TextEnv):
             assert self._outcome is not None
             return self._unreadable(self._outcome, f"That is no action: {error}.")
         # Gym's older form has one flag for the end in place of two.
-        observation, reward, over, *cut, info = self._env.step(action)
+        observation, reward, over, *cut, info = self._actions.step(action)
         self._actions.check_name(command)
         if not cut and info.get("TimeLimit.truncated"):
             over, cut = False, [True]

@@ -62,9 +62,6 @@ class Meter:
     Its methods are called from several threads.
     """
 
-    has_completions = False
-    """Whether ``recall`` may find any."""
-
     def __init__(self, total: Spending | None = None) -> None:
         self.total = total or Spending()
         self._lock = threading.RLock()
@@ -72,10 +69,6 @@ class Meter:
     def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
         """Return the completion of ``request``; ``ask`` gets it from the server."""
         return ask()
-
-    def recall(self, request: GenerateRequest, limits: Iterable[int]) -> Completion | None:
-        """Return a logged completion of ``request``, with any of these token limits."""
-        return None
 
     def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
         """Return the answer to a client's own request, which the JSON value ``key`` identifies."""

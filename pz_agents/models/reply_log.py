@@ -79,14 +79,6 @@ class LoggingMeter(Meter):
         """Return the reply that an earlier process got for this request, else a new one."""
         return self._replay(_key_of(request), ask, asdict)
 
-    def recall(self, request: GenerateRequest, limits: Iterable[int]) -> Completion | None:
-        """Return the reply that an earlier process got for ``request`` with one of these limits."""
-        for key in filter(self._logged.get, _keys_of(request, limits)):
-            with contextlib.suppress(IndexError):  # another thread took the last one
-                reply: Completion = self._logged[key].pop(0)
-                return reply
-        return None
-
     def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
         """Return the answer that an earlier process got for a program's request, else a new one."""
         text = json.dumps([self._prefix, key], sort_keys=True)
@@ -122,19 +114,10 @@ def wait_for_replies(meters: Iterable[Meter]) -> None:
 
 
 def _key_of(request: GenerateRequest) -> str:
-    return next(_keys_of(request, [request.max_new_tokens]))
-
-
-def _keys_of(request: GenerateRequest, limits: Iterable[int]) -> Iterator[str]:
-    """Yield the hash of a request's fields as a JSON list, with each limit in place of its own."""
+    """Return the hash of a request's fields as a JSON list."""
     later = ("grammar", "stops_anywhere")  # the logs of earlier releases have keys without them
-    values = (getattr(request, item.name) for item in fields(request) if item.name not in later)
-    prompt, _, *others = (json.dumps(value, default=lambda v: v.tolist()) for value in values)
-    start, end = hashlib.sha256(f"[{prompt}, ".encode()), ", ".join(others)
-    for limit in limits:
-        digest = start.copy()
-        digest.update(f"{limit}, {end}]".encode())
-        yield digest.hexdigest()
+    values = [getattr(request, item.name) for item in fields(request) if item.name not in later]
+    return hashlib.sha256(json.dumps(values, default=lambda v: v.tolist()).encode()).hexdigest()
 
 
 def read_replies(paths: Iterable[Path]) -> Replies:

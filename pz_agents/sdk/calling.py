@@ -49,9 +49,8 @@ _OTHER_COMMAND = (
     "from info['admissible_commands']"
 )
 _NO_LIST = (
-    "the agent reads the admissible commands, and this game lists none. To play as in `eval`, make "
-    "it with %s. If pz makes the game, give your own agent or function the attribute "
-    "needs_admissible_commands = True"
+    "the agent asks for the admissible commands, and this game lists none. To play as in `eval`, "
+    "make it with %s. If your agent does not read them, set its needs_admissible_commands = False"
 )
 
 _logger = logging.getLogger(__name__)

@@ -29,9 +29,10 @@ from pz_agents.errors import AgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PREFIX, command_words
 from pz_agents.sdk.calling import CallableAgent
+from pz_agents.sdk.folder_files import check_files
 from pz_agents.sdk.proxy import Recording, RecordingProxy
 from pz_agents.sdk.recording import Sampling
-from pz_agents.types import Action, Sample, Trajectory, Turn
+from pz_agents.types import Action, Trajectory, Turn
 from pz_envs.errors import InfraError
 from pz_envs.process import Process
 
@@ -48,7 +49,9 @@ def external(command: str) -> Callable[..., ExternalAgent]:
         temperature: float | None = None,
         max_new_tokens: int | None = None,
         models: Mapping[str, str] | None = None,
+        files: str | Sequence[str] = (),
     ) -> ExternalAgent:
+        check_files(files)
         agent = ExternalAgent(command, model, turn_seconds, exit_seconds, models)
         agent.proxy.sampling = Sampling(temperature, max_new_tokens)
         return agent
@@ -94,7 +97,7 @@ class ExternalAgent(CallableAgent):
         self._exit_seconds = exit_seconds
         self._model_name = model.name
         self._programs: dict[str, _Program] = {}
-        self.proxy = RecordingProxy(model, in_rounds=True, models=models, command=self._words)
+        self.proxy = RecordingProxy(model, in_rounds=True, models=models)
         self._end = weakref.finalize(self, _close, self.proxy, self._programs)
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
@@ -205,7 +208,7 @@ class _Program:
         if self._failed is not None:
             raise self.recording.attach_requests(self._failed)
         if self._action is None:
-            action = _note_earlier(self.recording.take_action(outcome.text))
+            action = self.recording.take_action(outcome.text)
             self._action = replace(action, stop=outcome.stop)
         return self._action
 
@@ -258,28 +261,6 @@ class _Program:
             + (f". It wrote: {lines}" if lines else "")
             + self._process.last_words()
         )
-
-
-def _note_earlier(action: Action) -> Action:
-    """Return the action with its ``other_samples`` as JSON in the note ``earlier``.
-
-    Programs that were written for 0.4.0 read them there.
-    """
-
-    def as_json(sample: Sample) -> dict[str, Any]:
-        arrays = {
-            name: getattr(sample, name).tolist()
-            for name in ("prompt_ids", "token_ids", "log_probs")
-        }
-        return arrays | {
-            name: getattr(sample, name) for name in ("finish", "version", "temperature")
-        }
-
-    if "calls" not in action.notes:
-        return action
-    return replace(
-        action, notes={**action.notes, "earlier": list(map(as_json, action.other_samples))}
-    )
 
 
 def _action_in(line: str) -> Action | None:

@@ -1,20 +1,18 @@
 """The variables of users' modules that a script uses, and that other processes import anew.
 
 Most are copied into the pickle of the script's object. One that holds a connection, a lock or an
-unseeded random generator is pickled by its name instead. What a script changes inside a variable
-does not reach the module in another process, so a warning names it.
+unseeded random generator is pickled by its name instead. One inside which the script changes
+something goes along whole.
 """
 
 from __future__ import annotations
 
 import ast
 import contextlib
-import functools
 import inspect
-import logging
 import re
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -24,8 +22,6 @@ _MUTATORS = frozenset(
     {"append", "extend", "insert", "remove", "pop", "clear", "sort", "reverse", "update"}
     | {"add", "discard", "setdefault", "fill", "seed", "load_state_dict"}
 )
-
-_logger = logging.getLogger(__name__)
 
 
 class Variable(NamedTuple):
@@ -52,37 +48,14 @@ def _is_instance(value: Any) -> bool:
     return not (is_scalar or is_code)
 
 
-def warn_of_lost_changes(
-    trees: Mapping[ModuleType, ast.Module], sent: Collection[int], cells: Collection[str]
-) -> None:
-    """Warn of each variable of a module inside which the script changes something.
-
-    Args:
-        trees: the modules that an object needs, with their source.
-        sent: the ids of the values that go along with the object.
-        cells: the source of the script, or of each cell of the notebook.
-    """
-    script: list[ast.AST] = []
+def find_changed_values(cells: Collection[str]) -> set[int]:
+    """Return the ids of the objects that the code of a script or notebook changes in place."""
+    nodes: list[ast.AST] = []
     for cell in cells:
         with contextlib.suppress(SyntaxError, ValueError):
-            script += ast.walk(ast.parse(cell))
-    changed = {id(value) for node in script for value in _resolve(_changed_by(node))} - {*sent}
-    # A value that only the script's own code reads by its plain name is copied with that code.
-    nodes = [node for tree in trees.values() for node in ast.walk(tree)]
-    read = {node.id for node in nodes if isinstance(node, ast.Name) and _is_read(node)}
-    read |= {node.attr for node in (*nodes, *script) if isinstance(node, ast.Attribute)}
-    for module in trees:
-        classes = [value for value in vars(module).values() if inspect.isclass(value)]
-        scopes: list[Any] = [kind for kind in classes if kind.__module__ == module.__name__]
-        for scope in (module, *scopes):
-            for name, value in vars(scope).items():
-                if id(value) in changed and name in read and _is_instance(value):
-                    changed.remove(id(value))
-                    _warn_once(f"{scope.__name__}.{name}", str(module.__file__))
-
-
-def _is_read(node: ast.Name) -> bool:
-    return isinstance(node.ctx, ast.Load)
+            nodes += ast.walk(ast.parse(cell))
+    values = (value for node in nodes for value in _resolve(_changed_by(node)))
+    return {id(value) for value in values if _is_instance(value)}
 
 
 def _changed_by(node: ast.AST) -> ast.expr | None:
@@ -110,15 +83,3 @@ def _resolve(node: ast.expr | None) -> list[Any]:
     if isinstance(node, ast.Subscript):
         return [*path, None]
     return [*path, inspect.getattr_static(path[-1], node.attr, None)]
-
-
-@functools.cache
-def _warn_once(name: str, file: str) -> None:
-    variable = re.sub(r"^pz_folder_\w+\.", "", name)
-    _logger.warning(
-        "your script changes something inside `%s`, but other processes get it as %s makes it. "
-        "To send the change along, assign the whole variable: `%s = ...`",
-        variable,
-        file,
-        variable,
-    )

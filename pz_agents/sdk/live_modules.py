@@ -21,7 +21,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from pz_agents._user_code import is_library_file, is_pz_module
-from pz_agents.sdk.imported_values import Variable, list_variables, warn_of_lost_changes
+from pz_agents.sdk.imported_values import Variable, find_changed_values, list_variables
 from pz_agents.sdk.sources import source_files
 
 _SCALARS = (str, bytes, bool, int, float, type(None))
@@ -64,30 +64,28 @@ def source_place(module: ModuleType) -> str:
 def find_changes(modules: list[ModuleType]) -> list[Change]:
     """Return the changes in users' ``modules`` and in those that they import, imported ones first.
 
-    Warnings name each module whose code is not that of its file, and each change that is lost.
+    Warnings name each module whose code is not that of its file.
     """
     files = {file for module in modules for file in source_files(source_place(module))}
     names = {file.name for file in files}
     changes: list[Change] = []
-    trees: dict[ModuleType, ast.Module] = {}
+    mutated = find_changed_values(_main_cells())
     for module in list(sys.modules.values()):
         file = vars(module).get("__file__") if isinstance(module, ModuleType) else None
         if not isinstance(file, str) or Path(file).name not in names:
             continue
         if module.__name__ != "__main__" and Path(file).resolve() in files:
             with contextlib.suppress(OSError, SyntaxError):  # loading the file reports it
-                tree = trees[module] = ast.parse(Path(file).read_bytes())
+                tree = ast.parse(Path(file).read_bytes())
                 _warn_if_edited(module, tree)
-                changes += _changes_in(module, module, tree, tree.body)
-    if trees:
-        warn_of_lost_changes(trees, [id(change.value) for change in changes], _main_cells())
+                changes += _changes_in(module, module, tree, tree.body, mutated)
     return changes
 
 
 def find_variables() -> dict[int, Variable]:
     """Return the variables of users' modules by the id of their value, but those that were set."""
     variables: dict[int, Variable] = {}
-    assigned, script = set(), _main_source()
+    assigned, script = find_changed_values(_main_cells()), _main_source()
     installed = tuple(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib"))
     # A module stands after those that it imports, so the first that has a value defines it.
     for name, module in list(sys.modules.items()):
@@ -101,7 +99,7 @@ def find_variables() -> dict[int, Variable]:
 
 
 def _changes_in(
-    module: ModuleType, scope: Any, tree: ast.Module, body: list[ast.stmt]
+    module: ModuleType, scope: Any, tree: ast.Module, body: list[ast.stmt], mutated: set[int]
 ) -> Iterator[Change]:
     owner = "" if scope is module else scope.__qualname__
     own = {name for node in ast.walk(tree) for name in _changed_by(node)}
@@ -116,9 +114,10 @@ def _changes_in(
         statements = bindings.get(name, [])
         is_own_class = isinstance(value, type) and value.__module__ == module.__name__
         if is_own_class and statements and isinstance(statements[-1], ast.ClassDef):
-            yield from _changes_in(module, value, tree, statements[-1].body)
+            yield from _changes_in(module, value, tree, statements[-1].body, mutated)
         elif (
             name in assigned
+            or id(value) in mutated
             or (isinstance(value, FunctionType) and value.__module__ == "__main__")
             or (
                 not (name.startswith("_") or name in own or (not statements and has_unwritten))

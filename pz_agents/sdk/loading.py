@@ -20,15 +20,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from pz_agents._interleave import await_in_owner
-from pz_agents._legacy.names import CURRENT_MODULES
-from pz_agents._user_code import describe_error, is_pz_object
+from pz_agents._user_code import describe_error, is_pz_module, is_pz_object
 from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.sdk.arguments import PLAY_SETTINGS, convert_arguments, list_parameters
 from pz_agents.sdk.calling import CallableAgent
-from pz_agents.sdk.commands import reads_commands
 from pz_agents.sdk.learning import list_missing_methods
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
@@ -350,11 +348,11 @@ def wrap_function(function: AgentFunction) -> Agent:
 
 
 def _ask_for_commands(agent: Any) -> None:
-    """Ask for admissible commands on behalf of an agent that reads them and does not say so."""
+    """Ask for admissible commands on behalf of a user's agent that does not decline them."""
     if hasattr(agent, "needs_admissible_commands"):
         return
     code = agent._function if isinstance(agent, _FunctionAgent) else type(agent)
-    if reads_commands(code):
+    if not is_pz_module(getattr(code, "__module__", None) or ""):
         with contextlib.suppress(AttributeError, TypeError):  # it has slots, and no room for it
             object.__setattr__(agent, "needs_admissible_commands", True)
 
@@ -401,9 +399,8 @@ def _load_named(spec: str) -> Any:
 
 
 def _load(spec: str) -> Any:
-    module, colon, name = spec.partition(":")
     try:
-        return catalog.load_object(CURRENT_MODULES.get(module, module) + colon + name)
+        return catalog.load_object(spec)
     except ConfigError as error:
         raise WrongAgentError(str(error)) from error
     except PzError as error:

@@ -17,7 +17,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from pz_agents._legacy.names import STORED_MODULES
 from pz_agents._user_code import is_pz_module
 from pz_agents.sdk.live_modules import find_changes, is_users, locate_module, may_be_changed
 from pz_envs.datasets import cache_dir
@@ -41,14 +40,13 @@ def name_of(target: object, folder: Path | None = None, *, store: bool = True) -
     """
     module, name = next(_find_variables(target), (None, ""))
     if module is not None and not is_users(module):
-        return f"{STORED_MODULES.get(module.__name__, module.__name__)}:{name}"
+        return f"{module.__name__}:{name}"
     if module is not None and _is_as_written(target) and not find_changes([module]):
         is_aliased = (
             module.__name__.startswith("pz_folder_") and "." not in locate_module(module)[1]
         )
         is_file = is_aliased or not module.__package__
         return f"{module.__file__ if is_file else module.__name__}:{name}"
-    from pz_agents._legacy.notebook_files import find_notebook_file
     from pz_agents.sdk.stored_objects import LiveObject
 
     name = name or _given_names.setdefault(id(target), (target, _choose_name(target)))[1]
@@ -56,11 +54,6 @@ def name_of(target: object, folder: Path | None = None, *, store: bool = True) -
     script = Path(str(main.__file__)).absolute() if is_users(main) else Path.cwd() / "notebook.py"
     folder = folder or cache_dir() / "code"
     live = LiveObject(target, name, script.parent)
-    if earlier := find_notebook_file(live, name, folder, script.parent):
-        return f"{earlier}:{name}"
-    if live.fingerprint.has_options and not live.is_stored_in(folder):
-        before = LiveObject(target, name, script.parent, as_of_0_4=True)
-        live = before if before.is_stored_in(folder) else live
     path = live.path_in(folder, Path(str(module.__file__)).name if module else script.name)
     if store:
         live.store(path)

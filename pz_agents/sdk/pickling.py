@@ -21,9 +21,6 @@ from typing import Any, TypeVar
 
 import cloudpickle
 
-from pz_agents._legacy.hashed_families import drop_new_fields
-from pz_agents._legacy.hashed_options import find_substitutes
-from pz_agents._legacy.names import HASHED_MODULES
 from pz_agents.sdk.imported_values import Variable
 
 _SCALARS = (str, bytes, bool, int, float, complex, type(None), type(...))
@@ -105,44 +102,27 @@ class Fingerprint:
     Attributes:
         modules: the modules that it uses, by name.
         imports: the names in the ``import`` statements of its functions.
-        functions: those that are pickled by value.
         texts: all strings and paths in it.
         trail: the variables that lead to the part being read; after an error, to its cause.
         by_name: those of the ``variables`` that count by their name, by the id of their value.
     """
 
-    def __init__(
-        self,
-        home: Path,
-        main: str = "__main__",
-        variables: Mapping[int, Variable] = {},
-        *,
-        as_of_0_4: bool = False,
-    ) -> None:
-        """Start a hash in which paths are relative to ``home``, and ``main`` counts by value.
+    def __init__(self, home: Path, variables: Mapping[int, Variable] = {}) -> None:
+        """Start a hash in which paths are relative to ``home``.
 
-        ``variables`` are those of imported modules, by the id of their value. With ``as_of_0_4``,
-        pz's options count as they did in release 0.4.0.
+        ``variables`` are those of imported modules, by the id of their value.
         """
-        self._as_of_0_4 = as_of_0_4
-        self._substitutes: dict[int, Any] = {}
         self.by_name: dict[int, Variable] = {}
         self._variables = variables
         self._locks = self._generators = 0
         self.modules: set[str] = set()
         self.imports: set[str] = set()
-        self.functions: list[FunctionType] = []
         self.texts: set[str] = set()
         self.trail: list[str] = []
-        self._home, self._main = str(home), main
+        self._home = str(home)
         self._hash = hashlib.sha256()
         self._seen: dict[int, tuple[int, Any]] = {}
         self._pickler = Pickler(io.BytesIO())
-
-    @property
-    def has_options(self) -> bool:
-        """Whether options of pz's algorithms were added."""
-        return bool(self._substitutes)
 
     def hexdigest(self) -> str:
         """Return the hash of all that was added."""
@@ -172,7 +152,6 @@ class Fingerprint:
         return False
 
     def _add_value(self, value: Any) -> None:
-        value = self._substitutes.get(id(value), value)
         kind = type(value)
         self._locks += kind in _LOCKS
         self._generators += kind.__name__ in _GENERATORS
@@ -200,13 +179,11 @@ class Fingerprint:
             self._write("again", self._seen[id(value)][0])
         else:
             self._seen[id(value)] = len(self._seen), value  # kept alive, so that its id is its own
-            for part, substitute in find_substitutes(value, as_of_0_4=self._as_of_0_4):
-                self._substitutes.setdefault(id(part), substitute)
-            self.add(self._parts(drop_new_fields(value)))
+            self.add(self._parts(value))
 
     def _is_reference(self, value: Any) -> bool:
         is_built_in = isinstance(value, type) and value.__module__ == "builtins"
-        return is_built_in or (value.__module__ != self._main and is_importable(value))
+        return is_built_in or is_importable(value)
 
     def _write(self, kind: str, value: Any) -> None:
         data = value if isinstance(value, bytes) else ascii(value).encode()
@@ -232,7 +209,6 @@ class Fingerprint:
         if type(value) in (list, dict):
             return type(value), *(value.items() if type(value) is dict else value)
         if isinstance(value, FunctionType):
-            self.functions.append(value)
             self._add_named(_variables(value))
             return value.__code__, value.__defaults__, value.__kwdefaults__, vars(value)
         if isinstance(value, type):
@@ -275,7 +251,6 @@ class Fingerprint:
 
 def _plain_name(module: str) -> str:
     """Return a module's name without the hash of its folder, which pz adds to users' files."""
-    module = HASHED_MODULES.get(module, module)
     if module.startswith("pz_file_"):
         return module.rpartition("_")[0]
     return module.partition(".")[2] if module.startswith("pz_folder_") else module

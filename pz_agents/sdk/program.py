@@ -26,6 +26,7 @@ from pz_agents.rollout.overlap import allows_concurrent_calls
 from pz_agents.sdk._external import PROGRAM, command_words
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.exchanges import policy_calls
+from pz_agents.sdk.folder_files import check_files
 from pz_agents.sdk.launchers import CommandLauncher, CrashError, FunctionLauncher, Job
 from pz_agents.sdk.proxy import Recording, RecordingProxy, TooManyCallsError
 from pz_agents.sdk.recording import Sampling, row_of
@@ -54,6 +55,7 @@ class ProgramAgent(CallableAgent):
             not trained. ``model`` answers for all other names, and for the spec ``policy``.
         preload: more modules that are imported once, before the script is forked.
         score_crashes: a crash after a reply of the policy is a wrong answer, not a failed episode.
+        files: those that a command reads. A table then watches these, and not its whole folder.
 
     Attributes:
         proxy: serves the model.
@@ -77,7 +79,9 @@ class ProgramAgent(CallableAgent):
         models: Mapping[str, str] | None = None,
         preload: str | Sequence[str] = (),
         score_crashes: bool = False,
+        files: str | Sequence[str] = (),
     ) -> None:
+        check_files(files)
         if not (max_calls >= 1 and 0 < seconds < math.inf):
             raise WrongAgentError(f"max_calls={max_calls}, seconds={seconds}: both must be above 0")
         modules = preload.replace(",", " ").split() if isinstance(preload, str) else preload
@@ -93,7 +97,7 @@ class ProgramAgent(CallableAgent):
         self.model = model
         self._scores_crashes = score_crashes
         self._max_calls, self._seconds = int(max_calls), seconds
-        self.proxy = RecordingProxy(model, in_rounds=True, models=models, command=words)
+        self.proxy = RecordingProxy(model, in_rounds=True, models=models)
         self.proxy.sampling = Sampling(temperature, max_new_tokens)
         self._end = weakref.finalize(self, _close, self.proxy, self._launcher)
 

@@ -23,7 +23,6 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
-from pz_agents._legacy.own_judges import has_own_judge
 from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
 from pz_agents.models import load_model
 from pz_agents.models.globs import best_glob
@@ -59,7 +58,6 @@ class RecordingProxy(ModelServer):
         port: 0 takes a free one.
         in_rounds: requests are answered only during ``wait``, unless the model batches them itself.
         models: for a name or a glob that clients ask for, the spec of its model, or ``policy``.
-        command: the words of the program that calls it, if that is a command.
 
     Raises:
         WrongAgentError: ``models`` is no such mapping.
@@ -77,10 +75,8 @@ class RecordingProxy(ModelServer):
         port: int = 0,
         in_rounds: bool = False,
         models: Mapping[str, str] | None = None,
-        command: Sequence[str] = (),
     ) -> None:
         self._specs = _check_models(models or {})
-        self._leaves_anthropic = not models and has_own_judge(command)
         self._warns_of_key = bool(os.environ.get("ANTHROPIC_API_KEY"))
         specs = dict.fromkeys(spec for spec in self._specs.values() if spec != POLICY)
         self.other_models = {spec: load_model(spec) for spec in specs}
@@ -103,7 +99,6 @@ class RecordingProxy(ModelServer):
             max_calls=max_calls,
             log=RequestLog(self._find_spec),
         )
-        recording.leaves_anthropic = self._leaves_anthropic
         self._recordings[recording.key] = recording
         return recording
 
@@ -218,10 +213,8 @@ class Recording(Session):
         held: its requests that wait for the next round.
         exchanges: its requests since the last action.
         others: its conversations with other models than the policy, by their specs.
-        leaves_anthropic: its program keeps the user's own variables for Anthropic.
     """
 
-    leaves_anthropic = False
     fits_limits = True  # a program was written for another model's context
 
     def __init__(
@@ -253,8 +246,6 @@ class Recording(Session):
         DSPy gets an empty cache: it would answer with the replies of other episodes and models.
         """
         clients = client_variables(self.url.removesuffix("/v1"), self.key, model)
-        if self.leaves_anthropic:
-            clients = {name: text for name, text in clients.items() if "ANTHROPIC" not in name}
         return {**clients, "DSPY_CACHEDIR": self._cache}
 
     def begin(self, seed: int) -> None:

@@ -1,6 +1,6 @@
 """Which files a piece of Python code is made of: its own, those that it imports, those it names.
 
-Imports and names, computed ones too, are read from the source; nothing is run. Of a module in a
+Imports and literal file names are read from the source; nothing is run. Of a module in a
 package, every file of the package counts. What is installed counts no further, and neither does pz:
 their versions say what they are.
 """
@@ -8,7 +8,6 @@ their versions say what they are.
 from __future__ import annotations
 
 import ast
-import glob
 import hashlib
 import importlib.util
 import os
@@ -16,10 +15,8 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple
 
 from pz_agents._user_code import is_pz_module
-from pz_agents.sdk.computed_paths import matching_files, path_patterns
 from pz_envs.datasets import hash_file
 from pz_envs.user_modules import library_folders
 
@@ -27,13 +24,6 @@ _FILE_NAME = re.compile(r"[^\n]{0,200}\w\.\w{1,12}")
 
 _CACHED_SOURCES = 4096
 """What is found in a source is kept by its bytes, so a package is parsed once and edits count."""
-
-
-class Mentions(NamedTuple):
-    """The files that a source names: as texts, and as the glob patterns of computed names."""
-
-    names: tuple[str, ...]
-    patterns: tuple[str, ...]
 
 
 def source_hash(place: str, is_written: Callable[[str], bool] | None = None) -> str | None:
@@ -64,16 +54,9 @@ def named_paths(place: str) -> list[str]:
     """Return the paths that the code at ``place`` may read or write, there or not.
 
     These are the texts in it that look like a file's name, from the code's folder and from the
-    working folder. A name that the code computes is given as a glob pattern too.
+    working folder.
     """
-    root, files = _files(place)
-    patterns = (
-        os.path.normpath(os.path.join(glob.escape(str(folder)), os.path.expanduser(pattern)))
-        for file in _users_files(root, files)
-        for pattern in find_mentions(file.read_bytes(), file.name).patterns
-        for folder in (file.parent, Path.cwd())
-    )
-    return [*_named(root, files), *(pattern for pattern in patterns if "*" in pattern)]
+    return list(_named(*_files(place)))
 
 
 def source_files(place: str) -> list[Path]:
@@ -87,22 +70,16 @@ def entry_file(place: str) -> Path | None:
     return path if path is not None and path.is_file() else None
 
 
-def imports_beside(file: Path) -> Iterator[Path]:
-    """Yield the files in the folder of ``file``, or below it, that its imports name."""
-    return _imported(file, file.parent)
-
-
 def file_names(values: Iterable[object]) -> list[str]:
     """Return the texts among ``values`` that look like the name of a file."""
     return [text for text in values if isinstance(text, str) and _FILE_NAME.fullmatch(text)]
 
 
 @lru_cache(_CACHED_SOURCES)
-def find_mentions(source: bytes, file_name: str) -> Mentions:
-    """Return the files that ``source`` names; ``file_name`` is what its ``__file__`` ends in."""
-    tree = _parse(source)
-    texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
-    return Mentions(tuple(file_names(texts)), tuple(path_patterns(tree, file_name)))
+def find_file_names(source: bytes) -> tuple[str, ...]:
+    """Return the texts in ``source`` that look like the name of a file."""
+    texts = (node.value for node in ast.walk(_parse(source)) if isinstance(node, ast.Constant))
+    return tuple(file_names(texts))
 
 
 def _files(place: str) -> tuple[Path, list[Path]]:
@@ -128,20 +105,13 @@ def _users_files(root: Path, files: list[Path]) -> list[Path]:
 
 
 def _named(root: Path, files: list[Path]) -> dict[str, str]:
-    """Return path -> name of each file that the code names, in a text or by computing the name."""
-    written: dict[str, str] = {}
-    computed: dict[str, str] = {}
+    """Return path -> name of each file that a text in the code names."""
+    names: dict[str, str] = {}
     for file in _users_files(root, files):
-        mentions = find_mentions(file.read_bytes(), file.name)
-        folders = dict.fromkeys((file.parent, Path.cwd()))
-        for text in mentions.names:
-            for folder in folders:
-                written.setdefault(os.path.normpath(folder / text), text)
-        for pattern in mentions.patterns:
-            for folder in folders:
-                for name in matching_files(pattern, folder):
-                    computed.setdefault(os.path.normpath(folder / name), name)
-    return {path: name for path, name in (computed | written).items() if Path(path) not in files}
+        for text in find_file_names(file.read_bytes()):
+            for folder in (file.parent, Path.cwd()):
+                names.setdefault(os.path.normpath(folder / text), text)
+    return {path: name for path, name in names.items() if Path(path) not in files}
 
 
 def _module_file(name: str) -> Path | None:
@@ -149,8 +119,6 @@ def _module_file(name: str) -> Path | None:
         found = importlib.util.find_spec(name)
     except (ImportError, ValueError):
         return None
-    if found is not None and not found.has_location and isinstance(found.loader_state, str):
-        return _module_file(found.loader_state)  # a module of an earlier release, and its successor
     return None if found is None or not found.has_location else Path(str(found.origin)).resolve()
 
 

@@ -9,19 +9,21 @@ table never loads it. Modules are pickled by name, with the values that were set
 from __future__ import annotations
 
 import contextlib
+import glob
 import hashlib
-import inspect
+import importlib
 import io
 import os
 import pickle
 import sys
-import textwrap
 from collections.abc import Iterator
 from pathlib import Path
-from types import FunctionType, ModuleType
+from types import ModuleType
 from typing import Any
 
-from pz_agents._legacy.hashed_options import add_new_options
+import pydantic
+
+from pz_agents.migrate import upgrade_module_name
 from pz_agents.sdk.live_modules import (
     find_changes,
     find_variables,
@@ -30,9 +32,8 @@ from pz_agents.sdk.live_modules import (
     source_place,
 )
 from pz_agents.sdk.pickling import Fingerprint, Pickler
-from pz_agents.sdk.sources import file_names, find_mentions, source_files, source_hash
+from pz_agents.sdk.sources import file_names, find_file_names, source_files, source_hash
 from pz_envs._file_journal import pause_journal
-from pz_envs._legacy.text_actions import collect_sources, offer_sources
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
 from pz_envs.user_modules import import_beside
@@ -46,7 +47,6 @@ import pz_agents.sdk.stored_objects as _stored
 _FINGERPRINT = {fingerprint!r}
 _MODULES = {modules!r}
 _FILES = {files!r}
-_PATTERNS = lambda glob: [{patterns}]
 
 {name} = _stored.restore(globals())
 '''
@@ -64,16 +64,14 @@ class LiveObject:
         hashes: of the source of these modules.
     """
 
-    def __init__(self, target: Any, name: str, home: Path, *, as_of_0_4: bool = False) -> None:
-        """Read ``target``, whose script lies in ``home``. For ``as_of_0_4``, see ``Fingerprint``.
+    def __init__(self, target: Any, name: str, home: Path) -> None:
+        """Read ``target``, whose script lies in ``home``.
 
         Raises:
             ConfigError: a part of it cannot be pickled.
         """
         self._target, self._name, self._home = target, name, home
-        self.fingerprint = parts = Fingerprint(
-            home, variables=find_variables(), as_of_0_4=as_of_0_4
-        )
+        self.fingerprint = parts = Fingerprint(home, find_variables())
         with self._refusing():
             parts.add(target)
             self.changes = find_changes(self._users_modules())
@@ -90,14 +88,18 @@ class LiveObject:
         self.hashes = sorted(set(filter(None, map(source_hash, self._places))))
 
     def path_in(self, folder: Path, file_name: str) -> Path:
-        """Return the ``.py`` file that ``store`` writes into ``folder``."""
-        digest = hashlib.sha256(f"{self._home}\n{file_name}\n{self._loader()}".encode()).hexdigest()
-        return folder.absolute() / digest[:16] / file_name
+        """Return the ``.py`` file that has this object in ``folder``, or that will have it."""
 
-    def is_stored_in(self, folder: Path) -> bool:
-        """Return whether ``folder`` has an object with this fingerprint."""
-        digest = self.fingerprint.hexdigest().encode()
-        return any(digest in path.read_bytes() for path in folder.glob("*/*.py"))
+        def locate(loader: str) -> Path:
+            digest = hashlib.sha256(f"{self._home}\n{file_name}\n{loader}".encode()).hexdigest()
+            return folder.absolute() / digest[:16] / file_name
+
+        marks = (self.fingerprint.hexdigest(), f"_MODULES = {self.hashes!r}", f"\n{self._name} = ")
+        for path in sorted(folder.absolute().glob(f"*/{glob.escape(file_name)}")):
+            loader = path.read_text("utf-8", "replace")
+            if all(mark in loader for mark in marks) and locate(loader) == path:
+                return path
+        return locate(self._loader())
 
     def store(self, path: Path) -> None:
         """Write the ``.py`` file and the pickle.
@@ -116,10 +118,10 @@ class LiveObject:
             pickler.dump(None)
             pickler.dump(self._target)
             pickler.dump(list(pickler.definitions))
-            pickler.dump(collect_sources(self.fingerprint.functions))
             _unpickle(data.getvalue(), path, applies_changes=False)
         write_atomic(path.with_name(_PICKLE), data.getvalue())
-        write_atomic(path, self._loader())
+        if not path.exists():
+            write_atomic(path, self._loader())
         _stored_here.add(path.parent.resolve())
 
     def _users_modules(self) -> list[ModuleType]:
@@ -139,17 +141,14 @@ class LiveObject:
     def _loader(self) -> str:
         """Return the source of the ``.py`` file."""
         files = {file for place in self._places for file in source_files(place)}
-        sources = [*map(_source_of, self.fingerprint.functions), *map(Path.read_bytes, files)]
-        mentions = [find_mentions(source, "") for source in sources]
-        texts = self.fingerprint.texts.union(*(found.names for found in mentions))
-        patterns = {pattern for found in mentions for pattern in found.patterns}
+        names = (find_file_names(file.read_bytes()) for file in files)
+        texts = self.fingerprint.texts.union(*names)
         script = getattr(sys.modules["__main__"], "__file__", None)
         return _LOADER.format(
             name=self._name,
             fingerprint=self.fingerprint.hexdigest(),
             modules=self.hashes,
             files=sorted(set(map(self._relative, file_names(texts - {script})))),
-            patterns=", ".join(f"glob({self._relative(text)!r})" for text in sorted(patterns)),
         )
 
     def _relative(self, path: str) -> str:
@@ -169,17 +168,6 @@ class LiveObject:
             ) from error
 
 
-def _source_of(function: FunctionType) -> bytes:
-    """Return a function's source after its global texts; that tells which files it may read."""
-    with contextlib.suppress(OSError, TypeError, SyntaxError):
-        source = textwrap.dedent(inspect.getsource(function.__code__))
-        for name in function.__code__.co_names:
-            if isinstance(value := function.__globals__.get(name), str | os.PathLike):
-                source = f"{name} = {os.fspath(value)!r}\n{source}"
-        return source.encode()
-    return b""
-
-
 def restore(namespace: dict[str, Any]) -> Any:
     """Return the object beside the ``.py`` file whose variables are ``namespace``.
 
@@ -196,8 +184,18 @@ def restore(namespace: dict[str, Any]) -> Any:
         if item.__module__ == "__main__":
             item.__module__ = namespace["__name__"]
             namespace.setdefault(item.__qualname__, item)
-        add_new_options(item)
+        if isinstance(item, type) and issubclass(item, pydantic.BaseModel):
+            _inherit_fields(item)
     return target
+
+
+def _inherit_fields(model: type[pydantic.BaseModel]) -> None:
+    """Give a stored class the fields that its imported bases have now; its pickle has a copy."""
+    bases = (base for base in reversed(model.__mro__[1:]) if issubclass(base, pydantic.BaseModel))
+    fields = {name: field for base in bases for name, field in base.model_fields.items()}
+    if missing := fields.keys() - model.model_fields.keys() - model.__class_vars__:
+        model.model_fields.update({name: fields[name] for name in sorted(missing)})
+        model.model_rebuild(force=True)
 
 
 def _unpickle(data: bytes, path: Path, *, applies_changes: bool) -> tuple[Any, list[Any]]:
@@ -222,10 +220,7 @@ def _unpickle(data: bytes, path: Path, *, applies_changes: bool) -> tuple[Any, l
             module = getattr(module, part)
         if applies_changes:
             setattr(module, name, value)
-    target, definitions = unpickler.load(), unpickler.load()
-    with contextlib.suppress(EOFError):  # format 5 ends here
-        offer_sources(unpickler.load())
-    return target, definitions
+    return unpickler.load(), unpickler.load()
 
 
 def _moved(folder: Path, home: Path, now: Path) -> Path:
@@ -252,11 +247,10 @@ class _Unpickler(pickle.Unpickler):
             raise pickle.UnpicklingError(f"`{name}` can only be pickled by its name")
         if module in self._modules:
             module = self._import(module).__name__
-        found = super().find_class(module, name)
+        found = super().find_class(upgrade_module_name(module), name)
         return self._import if module.startswith("cloudpickle") and name == "subimport" else found
 
     def _import(self, name: str) -> ModuleType:
         if name in self._modules:
             return import_beside(*self._modules[name])
-        __import__(name)
-        return sys.modules[name]
+        return importlib.import_module(upgrade_module_name(name))

@@ -16,7 +16,6 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents._legacy.logged_replies import recall_replies
 from pz_agents.errors import FilteredError
 from pz_agents.models.chat.message import ParsedReply
 from pz_agents.models.metering import Answered
@@ -71,10 +70,6 @@ class Backend:
         """
         model, body = self.model, session.adjust_body(exchange.body)
         if kind == "chat" and self._relays(body):
-            if model.meter.has_completions and (
-                logged := await run_in_thread(recall_replies, model, session, body, seed)
-            ):
-                return await self._deliver(session, exchange, body, *logged)
             return await self._relay(session, exchange, body)
         # Messages demands a limit, so its clients send a large one.
         fits = session.fits_limits or exchange.route == "/messages"

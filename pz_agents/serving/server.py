@@ -233,7 +233,6 @@ class ModelServer:
         return {**card, "max_model_len": self._model.max_context}
 
     def _check_name(self, name: Any) -> None:
-        # Earlier releases served every trained model as `policy`.
         if name not in (None, "", "default", "policy", self._model.name, *self._aliases):
             raise ApiError(
                 f"The model `{name!s:.200}` does not exist here; "

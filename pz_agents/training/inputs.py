@@ -21,7 +21,7 @@ from pz_agents._user_code import is_library_file, is_pz_module
 from pz_agents.models import is_named, list_commits, model_identity
 from pz_agents.models.files.commits import read_commits, write_commits
 from pz_agents.sdk._external import command_prefix, command_words
-from pz_agents.sdk.command_files import reached_paths
+from pz_agents.sdk.folder_files import list_command_files
 from pz_agents.sdk.live_modules import is_users
 from pz_agents.sdk.sources import named_paths, source_files, source_hash
 from pz_agents.training._run_files import read_json, write_json
@@ -52,7 +52,7 @@ class Inputs:
     """The inputs that a run's settings name, hashed as they are when this is made."""
 
     def __init__(self, settings: Any) -> None:
-        self._inputs = hash_texts(_texts(settings))
+        self._inputs = _hash_program_folders(settings) | hash_texts(_texts(settings))
         self._commits = list_commits(list_models(settings))
         places = [place for _, text in _texts(settings) if (place := _find_users_code(text))]
         self._sources = {str(file) for place in places for file in source_files(place)}
@@ -119,13 +119,13 @@ def list_file_texts(settings: Any) -> list[tuple[str, str]]:
 
 
 def read_file_hashes(checkpoint: Path) -> dict[str, str]:
-    """Return the hashes of the other files that a run's code read, by path; none before 0.8.0."""
+    """Return the hashes of the other files that a run's code read, by path."""
     path = checkpoint / INPUTS
     return dict(read_json(path).get("files", {})) if path.is_file() else {}
 
 
 def read_input_hashes(checkpoint: Path) -> dict[str, str]:
-    """Return a checkpoint's hashes by "SETTING" or "SETTING FILE"; early releases stored none."""
+    """Return a checkpoint's hashes by "SETTING" or "SETTING FILE", if it has any."""
     path = checkpoint / INPUTS
     return dict(read_json(path)["hashes"]) if path.is_file() else {}
 
@@ -221,9 +221,8 @@ def _hash_setting(setting: str, text: str) -> Iterator[tuple[str, _Input]]:
         for word in files:
             digest = source_hash(word) if word.endswith(".py") else hash_content(Path(word))
             yield f"{setting} {Path(word).name}", _Input(word, digest or "")
-        prefix = command_prefix(text)
-        words = command_words(text.removeprefix(prefix)) if prefix else files
-        for path in filter(os.path.isfile, reached_paths(words)):
+        named = (path for word in files if word.endswith(".py") for path in named_paths(word))
+        for path in map(Path, filter(os.path.isfile, named)):
             name = os.path.relpath(path)
             yield f"{setting} {name}", _Input(name, _hash_path(path), path)
     elif _names_model(setting):
@@ -237,6 +236,18 @@ def _hash_setting(setting: str, text: str) -> Iterator[tuple[str, _Input]]:
             yield f"{setting} {name}", _Input(name, _hash_path(path), path)
     elif _names_path(setting, text) and (digest := _hash_path(Path(text).expanduser())):
         yield setting, _Input(text, digest)
+
+
+def _hash_program_folders(settings: Any) -> dict[str, _Input]:
+    """Return the files that the agent may read if it is a command; no journal sees those."""
+    agent = dict(_texts(settings)).get("agent", "")
+    inputs = {}
+    if prefix := command_prefix(agent):
+        with contextlib.suppress(PzError):  # whatever starts the program reports it
+            for path in list_command_files(command_words(agent.removeprefix(prefix))):
+                name = os.path.relpath(path)
+                inputs[f"agent {name}"] = _Input(name, _hash_path(path), path)
+    return inputs
 
 
 def _agent_files(setting: str, text: str) -> list[str]:

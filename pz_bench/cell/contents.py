@@ -54,12 +54,6 @@ _WRITING = os.O_WRONLY | os.O_RDWR
 _MODEL_FILES = ("config.json", "adapter_config.json")
 
 
-_KEPT_HASHES = {
-    "pz_bench.word_games": "03b9fb44602cf5593f638f9572f214f332234c91885254d763a3a8bc249affe7",
-}
-"""pz's own modules whose hash is in stored ids. As for all its code, `CHANGES` tells of edits."""
-
-
 def map_texts(value: Any, change: Callable[[str], str]) -> Any:
     """Return ``value`` with ``change`` applied to each text in its mappings and sequences."""
     if isinstance(value, str):
@@ -135,8 +129,6 @@ def hash_source(source: str, player: str | None, user: str) -> str:
 
 
 def _hash_code(place: str, player: str | None) -> str | None:
-    if place in _KEPT_HASHES:
-        return _KEPT_HASHES[place]
     file = entry_file(place) if ENTRY_FILES_ONLY.get() else None
     if file is not None and not (is_library_file(str(file)) or is_pz_module(place)):
         name = file.name if place.endswith(".py") else place
@@ -194,10 +186,8 @@ def _holds_model(folder: Path) -> bool:
 
 
 def note_writes(agent: str, texts: Iterable[str], cell: Path | None = None) -> None:
-    """Note from now on which of the files, folders and globs in ``texts`` this process writes."""
+    """Note from now on which of the files and folders in ``texts`` this process writes."""
     named = {_real_path(text) for text in texts if text}
-    patterns = [text for text in named if "*" in text]
-    noted: set[str] = set()
 
     def notice(event: str, arguments: tuple[Any, ...]) -> None:
         if event != "open" or not named or not isinstance(arguments[0], str):
@@ -205,11 +195,8 @@ def note_writes(agent: str, texts: Iterable[str], cell: Path | None = None) -> N
         if not (arguments[2] or 0) & _WRITING:
             return
         path = Path(_real_path(arguments[0]))
-        if str(path) not in noted and any(map(path.match, patterns)):
-            named.add(str(path))
         for written in named.intersection(map(str, (path, *path.parents))):
             named.discard(written)
-            noted.add(written)
             note_output(agent, written, cell)
 
     sys.addaudithook(notice)

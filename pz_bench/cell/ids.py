@@ -108,7 +108,9 @@ def identity(spec: Spec) -> dict[str, Any]:
         versions[installed.dist.name] = installed.dist.version
     corrections = find_corrections(spec, training_settings(spec) if spec.trains else None)
     command = "" if spec.trained_on else command_of(spec.algorithm, spec.train)
-    optional = {"corrections": corrections, PROGRAM_FILES: command and hash_inputs(command)}
+    options = spec.train.get("agent_kwargs", {}) if trained else spec.agent_kwargs
+    program_files = command and hash_inputs(command, options)
+    optional = {"corrections": corrections, PROGRAM_FILES: program_files}
     return {name: part for name, part in optional.items() if part} | {
         "spec": settings,
         "first_env_seed": evaluation_seed(spec.env, 0),

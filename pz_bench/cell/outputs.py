@@ -23,10 +23,7 @@ from pz_envs.errors import PzError
 from pz_envs.files import write_atomic
 
 COMMAND = "command "
-"""Before a script's full path or a program's name, it names the writer that a command is."""
-
-OUTPUT = "output"
-"""The text of a note that holds whatever becomes of the file."""
+"""Before a file's hash, it names the writer of a file that a command has left so."""
 
 CELLS, PLANNING = "any cell", "planning"
 """The writers that have a history: the cells of all stores, and modules that planning imports."""
@@ -52,13 +49,11 @@ def note_path(agent: str, path: str) -> Path:
 
 def note_output(agent: str, path: str, cell: Path | None = None) -> None:
     """Note that ``agent`` writes the file with this full path, as the ``cell`` has seen."""
-    write_atomic(note_path(agent, path), OUTPUT)
+    write_atomic(note_path(agent, path), "")
     if cell is None:
         return
-    home, script = cell.resolve(), agent.removeprefix(COMMAND)
+    home = cell.resolve()
     copy = {"agent": agent, "path": os.path.relpath(path, home)}
-    if agent.startswith(COMMAND) and os.path.isabs(script):
-        copy |= {"agent": COMMAND, "script": os.path.relpath(script, home)}
     with open(home / _COPIES, "a", encoding="ascii") as file:
         file.write(json.dumps(copy) + "\n")
 
@@ -104,7 +99,6 @@ def restore_notes(runs: Path) -> None:
     for file in runs.glob(f"*/{_COPIES}"):
         with contextlib.suppress(OSError, ValueError, TypeError, KeyError, PzError):
             for copy in map(json.loads, file.read_bytes().splitlines()):
-                script = os.path.realpath(file.parent / copy["script"]) if "script" in copy else ""
-                agent, path = copy["agent"] + script, os.path.realpath(file.parent / copy["path"])
+                agent, path = copy["agent"], os.path.realpath(file.parent / copy["path"])
                 if not note_path(agent, path).exists():
                     note_output(agent, path)

@@ -1,28 +1,27 @@
 """What an agent that is a command adds to a cell's id: its words, and the files that it reads.
 
-A file that the program writes is no part of the id. pz cannot look into another process, so it
-compares the files before and after a cell, and leaves a note in its cache. A new file is output.
-So is one that changed during two cells; a single change may have been the user's edit.
+pz cannot look into another process, so every file in the program's folders counts, unless its
+option ``files`` lists them. A file that changed during a cell is output only for as long as it
+stays as that cell left it, so a later edit always counts.
 """
 
 from __future__ import annotations
 
 import contextlib
-import glob
 import os
 import shlex
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from pz_agents.sdk._external import command_prefix, command_words
-from pz_agents.sdk.command_files import given_files, reached_paths
-from pz_agents.sdk.sources import source_hash
+from pz_agents.sdk.folder_files import given_files, list_command_files
+from pz_agents.sdk.sources import source_files, source_hash
 from pz_bench.cell.contents import content, locate
-from pz_bench.cell.outputs import COMMAND, OUTPUT, note_output, note_path
+from pz_bench.cell.outputs import COMMAND, note_output, note_path
+from pz_envs._file_journal import hash_if_present
 from pz_envs.datasets import hash_content
-from pz_envs.files import write_atomic
 
 PROGRAM_FILES = "agent_files"
 """The part of a cell's identity that ``hash_inputs`` makes."""
@@ -47,7 +46,7 @@ def locate_command(agent: str) -> str:
         AgentError: it cannot be read.
     """
     words = _words_of(agent)
-    located = (word if _is_output(words, word) else locate(word) for word in words)
+    located = (word if _is_output(word) else locate(word) for word in words)
     return command_prefix(agent) + shlex.join(located)
 
 
@@ -60,7 +59,7 @@ def command_content(agent: str) -> str:
     Raises:
         AgentError: it cannot be read.
     """
-    program, *words = command = _words_of(agent)
+    program, *words = _words_of(agent)
     name = os.path.basename(program)
     hashed = [name if shutil.which(name) else content(program)]
     for before, word in zip([program, *words], words, strict=False):
@@ -69,7 +68,7 @@ def command_content(agent: str) -> str:
         if before == "-m":
             module = Path(*word.split("."))
             path = module if module.is_dir() else module.with_suffix(".py")
-        is_input = os.path.isfile(path) and not _is_output(command, str(path))
+        is_input = os.path.isfile(path) and not _is_output(path)
         if is_input or (os.path.isdir(path) and before in (program, "-m")):
             digest = source_hash(str(path)) if path.suffix == ".py" else hash_content(path)
             word = f"{option}{equals}{digest}"
@@ -77,49 +76,41 @@ def command_content(agent: str) -> str:
     return shlex.join(hashed)
 
 
-def list_inputs(agent: str) -> list[Path]:
-    """Return the files that a command's scripts read or start."""
+def hash_inputs(agent: str, options: Mapping[str, Any]) -> list[str]:
+    """Return the path and the hash of each further file that a command may read.
+
+    ``command_content`` has its scripts and what they import, and the agent's ``options`` have the
+    ``files`` that they list.
+    """
+    if "files" in options:
+        return []
     words = _words_of(agent)
-    files = filter(os.path.isfile, reached_paths(words))
-    return [file for file in files if not _is_output(words, str(file))]
-
-
-def hash_inputs(agent: str) -> list[str]:
-    """Return the name and the hash of each of ``list_inputs``."""
-    return sorted(f"{file.name} {hash_content(file)}" for file in list_inputs(agent))
+    scripts = (str(file) for file in given_files(words) if file.suffix == ".py")
+    imported = {file for script in scripts for file in source_files(script)}
+    files = (file for file in set(list_command_files(words)) - imported if not _is_output(file))
+    return sorted(f"{os.path.relpath(file)} {hash_if_present(str(file))}" for file in files)
 
 
 @contextlib.contextmanager
 def note_outputs(agent: str, cell: Path | None = None) -> Iterator[None]:
-    """Note which of the files that a command names are written inside this block."""
-    words = _words_of(agent) if agent else []
-    paths = [*map(str, reached_paths(words)), *(word.rpartition("=")[2] for word in words)]
-    before = _stamp(paths)
+    """Note which files in a command's words and folders are written inside this block."""
+    before = _hash_files(agent)
     try:
         yield
     finally:
-        for path, stamp in _stamp(paths).items():
-            if stamp != before.get(path) and not (path in before and path.endswith(_SCRIPTS)):
-                note = note_path(writer := _writer(words), path)
-                if path not in before or (note.exists() and note.read_text() != stamp):
-                    note_output(writer, path, cell)
-                else:
-                    write_atomic(note, stamp)
+        for file, digest in _hash_files(agent).items():
+            if digest != before.get(file) and not (file in before and file.suffix in _SCRIPTS):
+                note_output(COMMAND + digest, os.path.realpath(file), cell)
 
 
-def _stamp(paths: Sequence[str]) -> dict[str, str]:
-    """Return the size and the time of each file among these paths and globs."""
-    files = (file for path in paths for file in (glob.glob(path) if "*" in path else [path]))
-    stats = {os.path.realpath(file): os.stat(file) for file in files if os.path.isfile(file)}
-    return {file: f"{stat.st_size} {stat.st_mtime_ns}" for file, stat in stats.items()}
+def _hash_files(agent: str) -> dict[Path, str]:
+    if not agent:
+        return {}
+    words = _words_of(agent)
+    files = (*given_files(words[1:]), *list_command_files(words))
+    return {file: hash_if_present(str(file)) for file in files}
 
 
-def _is_output(words: Sequence[str], path: str) -> bool:
-    note = note_path(_writer(words), os.path.realpath(path))
-    return note.exists() and note.read_text() in (OUTPUT, *_stamp([path]).values())
-
-
-def _writer(words: Sequence[str]) -> str:
-    """Return whose notes a command has: its script's, since another program may read that file."""
-    scripts = (os.path.realpath(file) for file in given_files(words) if file.suffix in _SCRIPTS)
-    return COMMAND + next(scripts, os.path.basename(words[0]))
+def _is_output(path: str | Path) -> bool:
+    real = os.path.realpath(os.path.expanduser(path))
+    return note_path(COMMAND + hash_if_present(real), real).exists()

@@ -152,7 +152,7 @@ def list_reused_programs(jobs: Sequence[Job]) -> Iterator[str]:
     if kept := [spec for spec in done if command_of(spec.algorithm, spec.train)]:
         yield (
             f"{len(kept)} finished cells of programs are kept. pz notices changes only in the "
-            "files that a command or its scripts name. After any other change, repeat the "
+            "files of a program's folders, or in its `files`. After any other change, repeat the "
             f"command with --fresh {shlex.quote(kept[0].player)}"
         )
 

@@ -22,7 +22,6 @@ from typing import Any
 from pz_agents.errors import LimitReachedError, ModelError
 from pz_agents.models.metering import Spending, is_recent, list_api_models
 from pz_agents.models.prices import Price, price_of
-from pz_agents.models.protocol import Completion
 from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before, wait_for_replies
 from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import RunMeter, check_priced, meter_run
@@ -55,9 +54,6 @@ class CellMeter(LoggingMeter):
         super().__init__(folder / REPLIES, read_spending(folder, other_model), prefix)
         self.is_stopped = False
         self._folder, self._other_model = folder, other_model
-        self.has_completions = not other_model and any(
-            isinstance(reply, Completion) for same in self._logged.values() for reply in same
-        )
         self._ledger, self._allowance = Ledger(folder.parent), read_allowance(folder)
         self._price = _FREE
         if self._allowance is not None:

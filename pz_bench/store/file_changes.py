@@ -21,9 +21,16 @@ from pz_bench.cell import CellSpec
 from pz_bench.cell.file_names import list_anchors, locate_file
 from pz_bench.cell.outline import list_code
 from pz_bench.cell.outputs import CELLS, PLANNING, Span, read_history
-from pz_bench.cell.unopened import find_unopened, list_files
 from pz_bench.store.cells import read_cell
-from pz_bench.store.file_record import FILES, FileRecord, FileUse, is_of_store, read_record
+from pz_bench.store.file_record import (
+    FILES,
+    FileRecord,
+    FileUse,
+    find_unopened,
+    is_of_store,
+    list_files,
+    read_record,
+)
 from pz_envs._file_journal import hash_if_present, is_below
 from pz_envs.errors import PzError
 

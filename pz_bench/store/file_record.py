@@ -1,12 +1,14 @@
 """``files.json``: the files that a cell with a user's code has imported, read and written.
 
 The cell's process keeps a journal (``pz_envs._file_journal``). When the process has ended, and so
-has flushed its files, the runner folds the journal into the record.
+has flushed its files, the runner folds the journal into the record. The journal cannot see what a
+program or a compiled library opens. If one ran, the files in the code's folders count as read.
 """
 
 from __future__ import annotations
 
 import contextlib
+import glob
 import json
 import os
 import re
@@ -19,14 +21,15 @@ from typing import Annotated, Any
 
 import pydantic
 
-from pz_agents.sdk.sources import entry_file, named_paths, source_files
+from pz_agents.sdk.folder_files import OUTPUT_FOLDERS, list_folder_files
+from pz_agents.sdk.object_names import is_stored_object
+from pz_agents.sdk.sources import entry_file, find_file_names, named_paths, source_files
 from pz_bench.cell import CellSpec
 from pz_bench.cell.contents import full_path
 from pz_bench.cell.file_names import WORKING_FOLDER, list_anchors, name_file
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.outline import list_arguments, list_code
 from pz_bench.cell.outputs import CELLS, Span, note_output, note_write
-from pz_bench.cell.unopened import drop_logs, find_unopened, list_files
 from pz_bench.store.cells import read_cell
 from pz_bench.store.files import VERSIONED, parse_versioned
 from pz_bench.store.sharing import claim_cell, hold_starts
@@ -48,6 +51,16 @@ FILES = "files.json"
 JOURNAL = "files.journal"
 
 _OF_STORE = re.compile(r"([0-9a-f]{16}|suites|\.\w[^/]*)/")
+_STAMP = re.compile(r"[0-9a-f-]{8,}|\d+")
+"""The time, number or UUID in a log's name."""
+
+_NOT_FOR_LIBRARIES = (".py", ".sh", ".md", ".toml", ".yaml", ".yml", ".png", ".svg", ".pdf")
+"""If a library reads one of these, it does so through Python, which the journal sees."""
+
+_COMPILED_FORMATS = ("*.safetensors", "*.faiss", "*.onnx", "*.gguf", "tokenizer.json")
+_FOLDER_HEADS = ("config.json", "adapter_config.json", "tokenizer_config.json", "index.pkl")
+"""Python reads these in the folder of a model or an index, and compiled code the formats above."""
+
 _Names = Annotated[dict[str, str], pydantic.Field(min_length=1)]
 
 
@@ -160,6 +173,31 @@ def is_of_store(path: str, runs: Path) -> bool:
     return _OF_STORE.match(os.path.relpath(os.path.realpath(path), runs.resolve())) is not None
 
 
+def find_unopened(
+    read: Collection[str], logs: Collection[str], listed: Collection[str], cwd: str
+) -> set[str]:
+    """Return the other files that the code in ``read`` names, or that ``listed`` folders have.
+
+    Code may only ask whether these are there. ``logs`` were only written: they are left out, and so
+    are the logs of other processes.
+    """
+    paths: set[str] = set()
+    for file in map(Path, filter(os.path.isfile, read)):
+        if file.suffix == ".py":
+            for name in find_file_names(file.read_bytes()):
+                paths.update(os.path.normpath(Path(home, name)) for home in (file.parent, cwd))
+        elif file.name in _FOLDER_HEADS and str(file.parent) != cwd:
+            paths.update(*(_match(pattern, str(file.parent)) for pattern in _COMPILED_FORMATS))
+    in_folders = (path for folder in listed for path in _find_listed(folder, read, cwd))
+    paths |= _drop_logs(in_folders, logs)
+    return set(filter(os.path.isfile, paths.difference(read, logs)))
+
+
+def list_files(folder: str) -> set[str]:
+    """Return the files that lie directly in a folder, but for hidden ones."""
+    return _match("*", folder)
+
+
 def dump_record(record: FileRecord) -> dict[str, Any]:
     """Return a record as it is stored."""
     return record.model_dump(exclude={"process"} if record.process is None else None) | VERSIONED
@@ -242,7 +280,8 @@ def _infer_accesses(accesses: list[Access], named: set[str], process: _Process) 
     paths.update(filter(os.path.isfile, process.arguments))
     if Access("unobserved") in accesses:
         logs = _paths_of(accesses, "write") - read
-        paths |= named | drop_logs(_files_in(process.arguments), logs)
+        nearby = _list_nearby(process, is_program=Access("spawned") in accesses)
+        paths |= named | _drop_logs(_files_in(process.arguments) | nearby, logs)
         # Nobody edits a binary file by hand: `torch.save` wrote what `torch.load` had read.
         inferred += [Access("write", p) for p in read if _is_newer(p, process) and _is_binary(p)]
     for path in paths - read - _paths_of(accesses, "write"):
@@ -250,6 +289,40 @@ def _infer_accesses(accesses: list[Access], named: set[str], process: _Process) 
             inferred.append(Access("write", path, process.binaries.get(path, "")))
         inferred.append(Access("read", path, hash_if_present(path)))
     return inferred
+
+
+def _list_nearby(process: _Process, *, is_program: bool) -> set[str]:
+    """Return the files in the code's folders and the working folder, less those just written."""
+    # A stored object's folder has only its pickle, whose bytes differ each time that it is stored.
+    entries = (file for file in process.entry_files if not is_stored_object(f"{file}:_"))
+    folders = [Path(file).parent for file in entries]
+    files = list_folder_files([*folders, Path(process.anchors[WORKING_FOLDER])])
+    paths = (str(file) for file in files if is_program or file.suffix not in _NOT_FOR_LIBRARIES)
+    return {path for path in paths if not _is_newer(path, process)}
+
+
+def _drop_logs(paths: Iterable[str], logs: Iterable[str]) -> set[str]:
+    """Return the paths that differ from each of ``logs`` in more than a time or a number."""
+    stems = {_STAMP.sub("", path) for path in logs}
+    return {path for path in paths if _STAMP.sub("", path) not in stems}
+
+
+def _find_listed(folder: str, read: Collection[str], cwd: str) -> set[str]:
+    """Return a folder's files with the suffix of one that was read; all if none was."""
+    inside = [Path(path).relative_to(folder) for path in read if is_below(path, folder)]
+    inside = [path for path in inside if folder != cwd or path.suffix != ".py"]
+    patterns = set() if inside or folder == cwd else {"*"}
+    for path in inside:
+        # The whole project is too large to search.
+        subfolders = "*/" * (len(path.parts) - 1) if is_below(cwd, folder) else "**/"
+        patterns.add(f"{subfolders}*{glob.escape(path.suffix)}")
+    return {path for pattern in patterns for path in _match(pattern, folder)}
+
+
+def _match(pattern: str, folder: str) -> set[str]:
+    names = glob.glob(pattern, root_dir=folder, recursive=True)
+    kept = (name for name in names if OUTPUT_FOLDERS.isdisjoint(name.split("/")))
+    return set(filter(os.path.isfile, (os.path.normpath(Path(folder, name)) for name in kept)))
 
 
 def _is_scratch(access: Access, process: _Process) -> bool:

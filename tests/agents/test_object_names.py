@@ -168,7 +168,7 @@ def test_any_callable_or_instance_is_an_agent(notebook, tmp_path, player, name, 
     turn.observation, turn.info = "", {"admissible_commands": "abc"}
     agent = load_agent(spec)
     assert (spec.rpartition(":")[2], agent.act([turn])) == (name, [reply])
-    assert getattr(agent, "needs_admissible_commands", False) == ("Actor" not in player)
+    assert agent.needs_admissible_commands
 
 
 def test_a_partial_environment_keeps_its_split_and_an_instance_is_copied(notebook, tmp_path):
@@ -232,40 +232,56 @@ def test_a_connection_that_the_script_has_put_into_a_module_is_refused(notebook,
 
 
 @pytest.mark.parametrize(
-    ("cell", "lost"),
+    "cell",
     [
-        ("named_knobs.CFG.door = 'blue'", "named_knobs.CFG"),
-        ("from named_knobs import RATES\nRATES[1] = 2", "named_knobs.RATES"),
-        ("from named_knobs import RATES\nRATES *= 2", "named_knobs.RATES"),
-        (
-            "cfg = named_knobs.CFG\nfor key in ['door']:\n    setattr(cfg, key, 1)",
-            "named_knobs.CFG",
-        ),
-        ("named_knobs.CFG.rooms.append('hall')", "named_knobs.CFG"),
-        ("named_knobs.Maze.shape.size += 1", "Maze.shape"),
-        ("named_knobs.CFG = named_knobs.Box(door='blue')\nnamed_knobs.CFG.rooms = []", None),
-        ("own = named_knobs.Box()\nown.door = named_knobs.CFG.door", None),
+        "named_knobs.CFG.door = 'blue'",
+        "from named_knobs import RATES\nRATES[1] = 2",
+        "from named_knobs import RATES\nRATES *= 2",
+        "cfg = named_knobs.CFG\nfor key in ['door']:\n    setattr(cfg, key, 1)",
+        "named_knobs.CFG.rooms.append('hall')",
+        "named_knobs.Maze.shape.size += 1",
+        "named_knobs.CFG = named_knobs.Box(door='blue')\nnamed_knobs.CFG.rooms = []",
     ],
 )
-def test_a_change_inside_an_imported_object_is_named(notebook, tmp_path, caplog, cell, lost):
+def test_a_change_inside_an_imported_object_goes_along(notebook, tmp_path, cell):
     Path("named_knobs.py").write_text(
         "import numpy as np\nfrom types import SimpleNamespace as Box\n"
         "CFG, RATES = Box(door='red', rooms=[]), np.ones(3)\n"
         "class Maze:\n    shape = Box(size=3)\n"
-        "def read():\n    return CFG.door, RATES, Maze.shape\n"
+        "def read():\n    return CFG, RATES, Maze.shape\n"
     )
-    name_of(notebook(f"import named_knobs\n{cell}").named_knobs.read, tmp_path)
-    assert [f"`{lost}`" in text for text in caplog.messages] == [True] * bool(lost)
+    read = notebook("import named_knobs\nown = named_knobs.Box()\nown.door = 1").named_knobs.read
+    assert name_of(read, tmp_path) == f"{tmp_path}/named_knobs.py:read"
+    before = repr(read())
+    notebook(cell)
+    code = f"print(load_object({name_of(read, tmp_path)!r})())"
+    assert elsewhere(code) == repr(read()) != before
 
 
-def test_the_files_that_an_object_reads_count_in_its_hash(notebook, tmp_path):
-    main = notebook("def read(n):\n    return open('a.txt').read() + open(f'hints/{n}.md').read()")
-    Path("hints").mkdir()
-    hashes = set()
-    for file in ("other.txt", "a.txt", "hints/1.md"):
+def test_a_changed_object_that_cannot_be_pickled_is_refused_by_name(notebook, tmp_path):
+    Path("named_world.py").write_text("state = {'n': (n for n in ())}\ndef ask(): return state\n")
+    main = notebook("import named_world\nnamed_world.state['size'] = 5")
+    with pytest.raises(ConfigError, match="It uses `state`"):
+        name_of(main.named_world.ask, tmp_path)
+
+
+def test_the_files_that_an_object_names_count_in_its_hash(notebook, tmp_path):
+    main = notebook("def read():\n    return open('a.txt').read()")
+    hashes = []
+    for file in ("other.txt", "more.txt", "a.txt"):
         Path(file).write_text("")
-        hashes.add(source_hash(name_of(main.read, tmp_path).rpartition(":")[0], lambda _: False))
-    assert len(hashes) == 3
+        place = name_of(main.read, tmp_path).rpartition(":")[0]
+        hashes.append(source_hash(place, lambda _: False))
+    assert hashes[0] == hashes[1] != hashes[2]
+
+
+def test_stored_options_gain_the_fields_that_their_base_has_now(notebook, tmp_path):
+    base = "from pz_agents.config import Settings\nclass Base(Settings):\n    old: int = 1\n"
+    Path("named_base.py").write_text(base)
+    main = notebook("import named_base\nclass Mine(named_base.Base):\n    bonus: int = 2")
+    name = name_of(main.Mine, tmp_path)
+    Path("named_base.py").write_text(f"{base}    new: int = 3\n")
+    assert elsewhere(f"print(load_object({name!r})().new)") == "3"
 
 
 def test_imported_code_is_named_by_its_file_or_module(notebook, tmp_path, caplog):
@@ -308,16 +324,6 @@ named_lab.sizes.DEPTH = 7
     moved = tmp_path.rename(tmp_path.with_name(f"{tmp_path.name}-moved"))
     code = f"print(load_object({box!r})().volume(), load_object({volume!r})())"
     assert elsewhere(code.replace(str(tmp_path), str(moved))) == "105 110"
-
-
-def test_a_file_that_an_earlier_release_wrote_stays_the_name_of_its_object(notebook, tmp_path):
-    source = "import math as m\n\n\nclass Disc:\n\n    def area(self):\n        return m.sqrt(R)\n"
-    file = tmp_path / ("0" * 16) / "notebook.py"
-    file.parent.mkdir()
-    file.write_text(f"R = 4\n{source}")
-    main = notebook("R = 4\nclass Disc:\n    def area(self):\n        return m.sqrt(\n R)")
-    assert name_of(main.Disc, tmp_path) == f"{file}:Disc"
-    assert name_of(notebook("R = 9").Disc, tmp_path) != f"{file}:Disc"
 
 
 def test_a_source_is_parsed_again_only_after_an_edit(tmp_path, monkeypatch):

@@ -220,6 +220,23 @@ def test_database_and_file_of_a_program_are_inputs():
     assert pending(specs) == {0: "the file `facts` changed; the file `words.txt` changed"}
 
 
+@pytest.mark.parametrize(
+    ("body", "prompt"),
+    [
+        ("os.system('cat agents/*.md; echo $$ >> out.txt')", "agents/prompt.md"),
+        ("import safetensors", "index/vectors.bin"),
+    ],
+)
+def test_folder_counts_where_a_program_or_a_compiled_library_ran(body, prompt):
+    edit(prompt)
+    specs = agent(body, seeds=range(2))
+    run(specs)
+    edit("run.log")
+    assert not pending(specs)
+    edit(prompt)
+    assert pending(specs) == dict.fromkeys(range(2), f"the file `{prompt}` changed")
+
+
 def test_database_that_is_written_at_import_is_no_change():
     head = "db = sqlite3.connect('db'); db.execute('pragma journal_mode=wal')\n"
     specs = agent(head=head + "db.execute(f'create table t{os.getpid()} (a)')")
@@ -285,16 +302,15 @@ def test_shelf_and_unused_import_let_a_matrix_finish():
     assert not pending(specs)
 
 
-def test_new_file_counts_in_a_subfolder_and_before_a_fallback():
-    for name in ("skills/a.md", "prompts/default.txt", "tool_a.py"):
+def test_new_file_counts_in_a_subfolder():
+    for name in ("skills/a.md", "tool_a.py"):
         edit(name)
     specs = agent(
         "[f.read_text() for f in Path('SKILLS'.lower()).rglob('*')]; "
-        "[runpy.run_path(name) for name in glob.glob('tool_*.py')]; "
-        "os.path.exists(f'prompts/{path}.txt') or open('prompts/default.txt')"
+        "[runpy.run_path(name) for name in glob.glob('tool_*.py')]"
     )
     run(specs)
-    for name in ("skills/more/b.md", "prompts/None.txt", "tool_b.py"):
+    for name in ("skills/more/b.md", "tool_b.py"):
         edit(name)
         assert pending(specs) == {0: f"the file `{name}` is new"}
         Path(name).unlink()

@@ -3,7 +3,6 @@
 import csv
 import json
 import sys
-import urllib.request
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,7 +11,7 @@ from old_cells import store_old_cell
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
-from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models import load_model
 from pz_agents.models.metering import Answered, Spending
 from pz_agents.models.prices import Price, find_unused, override_prices, parse_price, price_of
 from pz_agents.sdk.proxy import RecordingProxy
@@ -29,7 +28,8 @@ from tests.support.strict_server import StrictServer
 
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
     monkeypatch.setattr("pz_bench.cell.outputs.cache_dir", lambda: tmp_path / "cache")
 
 
@@ -39,8 +39,9 @@ def write(files):
         Path(name).write_text(text)
 
 
-def id_of(agent):
-    return located(CellSpec(algorithm=agent, env="pz/NumberLine-v0", model="scripted:+")).id
+def id_of(agent, **options):
+    values = {"env": "pz/NumberLine-v0", "model": "scripted:+", "agent_kwargs": options}
+    return located(CellSpec(algorithm=agent, **values)).id
 
 
 @pytest.mark.parametrize(
@@ -52,6 +53,8 @@ def id_of(agent):
         ("program:python a.py --config=c.yaml", {"a.py": "", "c.yaml": "prompt: p.txt"}),
         ("program:sh x/a.sh", {"x/a.sh": 'python "$HERE/b.py"', "x/b.py": "open('p.txt')"}),
         ("program:sh -c 'python -m a | cat'", {"a.py": "open('p.txt')"}),
+        ("program:python x/a.py", {"x/a.py": "open(os.environ['P'])", "y/b.md": ""}),
+        ("program:python ../x/a.py", {"../x/a.py": "", "../x/prompt": ""}),
         ("program:sh a.sh", {"a.sh": "cat p.txt 'my notes.md'", "my notes.md": ""}),
         ("program:node a.js", {"a.js": "require('./b')", "b.js": "readFileSync('p.txt')"}),
     ],
@@ -65,33 +68,42 @@ def test_each_file_that_a_command_reads_or_starts_is_in_its_id(agent, files):
     assert len(ids) == len(files) + 1
 
 
-@pytest.mark.parametrize(
-    ("command", "files"),
-    [
-        ("python a.py", {"a.py": "open('out.txt', 'a')", "out.txt": "old"}),
-        ("python a.py", {"a.py": "OUT = 'out.txt'\nopen(OUT, 'a')", "out.txt": "old"}),
-        ("sh a.sh", {"a.sh": 'OUT=out.txt\ndate >> "$OUT"', "out.txt": "old"}),
-        ("sh a.sh", {"a.sh": "date >> out.txt", "out.txt": "old"}),
-        ("python a.py", {"a.py": "log_to('out.txt')"}),
-        ("python a.py --log out.txt", {"a.py": ""}),
-    ],
-)
-def test_what_a_command_writes_is_not_in_its_id(command, files):
-    write(files)
-    before = id_of(f"program:{command}")
-    with note_outputs(f"program:{command}"):
-        write({"out.txt": "a line"})
-    write({"out.txt": "a line from a run by hand"})
-    assert id_of(f"program:{command}") == before
+@pytest.mark.parametrize("command", ["python a.py", "python a.py --log out.txt"])
+def test_what_a_command_writes_is_not_in_its_id(command):
+    write({"a.py": ""})
+    before = id_of(agent := f"program:{command}")
+    for text in ("a line", "two lines"):
+        with note_outputs(agent):
+            write({"out.txt": text})
+        assert id_of(agent) == before
 
 
-def test_a_prompt_that_was_edited_during_a_cell_still_counts():
+def test_logs_matrices_and_what_pz_writes_are_not_in_a_commands_id():
+    write({"a.py": ""})
+    before = id_of("program:python a.py")
+    names = ["a.log", ".env", "runs/x", "cell/cell.json", "t.html", "t.md", "t.csv", "t-scores.svg"]
+    write(dict.fromkeys(names, "") | {"matrix.yaml": "name: t\nrows: []"})
+    assert id_of("program:python a.py") == before
+
+
+def test_the_option_files_replaces_a_commands_folder():
+    write({"a.py": "import b", "b.py": "", "prompts/p": "", "notes.txt": ""})
+    ids = [id_of("program:python a.py", files=["prompts/"])]
+    for name in ("notes.txt", "prompts/p", "b.py"):
+        write({name: "# edited"})
+        ids.append(id_of("program:python a.py", files=["prompts/"]))
+    assert ids[0] == ids[1]
+    assert len(set(ids)) == 3
+
+
+def test_a_prompt_that_was_edited_during_cells_still_counts():
     write({"a.py": "open('p.txt')", "p.txt": "1"})
     ids = [id_of(agent := "program:python a.py")]
-    with note_outputs(agent):
-        write({"p.txt": "22"})
+    for text in ("22", "333"):
+        with note_outputs(agent):
+            write({"p.txt": text})
     ids.append(id_of(agent))
-    write({"p.txt": "333"})
+    write({"p.txt": "4444"})
     assert len({*ids, id_of(agent)}) == 3
 
 
@@ -267,17 +279,3 @@ def test_a_request_without_a_reply_is_no_score(failure, failed, value, make_cell
     (score,) = next(row.scores for row in board.rows if not row.anchor)
     assert (score.value, score.failures) == (value, failed)
     assert "failed" in report.to_markdown(board)
-
-
-def test_a_program_gets_the_reply_that_0_5_logged_under_its_token_ids(tmp_path):
-    body = {"messages": [{"role": "user", "content": "?"}], "seed": 7}
-    with StrictServer() as api:
-        model = load_model(api.spec)
-        model.meter = CellMeter(tmp_path)
-        model.generate([GenerateRequest(model.render(body["messages"]), 30_000, 7, goes_on=True)])
-        model.meter = CellMeter(tmp_path)
-        with RecordingProxy(model) as proxy:
-            url = f"{proxy.open().url}/chat/completions"
-            for paid in (1, 2):
-                answer = json.load(urllib.request.urlopen(url, json.dumps(body).encode()))
-                assert (answer["choices"][0]["message"]["content"], len(api.seen)) == ("look", paid)

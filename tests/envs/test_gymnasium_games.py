@@ -120,6 +120,19 @@ def test_other_spaces_get_their_elements_and_nothing_else(space, command, action
     assert env.step(env.random_action(generator(0)))[4]["valid"]
 
 
+def test_a_game_that_takes_text_but_declares_numbers_is_told_so():
+    game = Recorder(spaces.Discrete(2))
+    game.step = lambda action: action.strip()
+    env = as_text_env(game)
+    env.reset(seed=0)
+    with pytest.raises(EnvError, match=r"space is Discrete\(2\); if it takes text, declare"):
+        env.step("1")
+
+
+def test_a_space_of_one_action_is_a_placeholder_for_text():
+    assert sent(spaces.Discrete(1), "go north")[1] == ["go north"]
+
+
 def test_words_for_a_discrete_space_are_named_by_the_game_or_reported():
     def game():
         return Recorder(spaces.Discrete(2), {"admissible_commands": ["hit", "stand"]})

@@ -41,21 +41,11 @@ def play(agent, env_id="pz/NumberLine-v0"):
         ("def agent(o, info): return info['admissible_commands'][0]", True),
         ("def agent(o, info): return '+'\nagent.needs_admissible_commands = True", True),
         (
-            "def first(info): return info.get('admissible_commands')[0]\n"
-            "def agent(o, info): return first(info)",
-            True,
-        ),
-        ("KEY = 'admissible_commands'\ndef agent(o, info): return info[KEY][0]", True),
-        (
             "class agent:\n"
             "    def act(self, turns): return [t.info['admissible_commands'][0] for t in turns]",
             True,
         ),
-        (
-            "def other(o, info): return info['admissible_commands'][0]\n"
-            "def agent(o, info): return '+'",
-            None,
-        ),
+        ("def agent(o, info): return '+'", True),
         (
             "def agent(o, info): return (info['admissible_commands'] or '+')[0]\n"
             "agent.needs_admissible_commands = False",
@@ -63,7 +53,7 @@ def play(agent, env_id="pz/NumberLine-v0"):
         ),
     ],
 )
-def test_an_agent_that_reads_commands_or_asks_for_them_gets_them(write, monkeypatch, code, asked):
+def test_an_agent_gets_the_commands_unless_it_declines(write, monkeypatch, code, asked):
     make_env, seen = catalog.make_env, []
 
     def make_and_note(env_id, **kwargs):

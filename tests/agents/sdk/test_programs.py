@@ -127,24 +127,17 @@ def test_modules_are_preloaded_and_each_episode_has_its_own_address_and_cache(tm
     assert "`absent` cannot be imported" in ask(make(preload="absent"), path)[0].error
 
 
-@pytest.mark.parametrize(
-    ("uses", "models", "is_kept"),
-    [
-        ("import openai, anthropic", None, True),
-        ("import openai, anthropic", {"*": "policy"}, False),
-        ("import anthropic", None, False),
-    ],
-)
-def test_a_program_keeps_its_own_judge_at_anthropic(uses, models, is_kept, tmp_path, monkeypatch):
+def test_a_program_never_gets_the_users_key_for_anthropic(tmp_path, monkeypatch):
     own = {"ANTHROPIC_API_KEY": "mine", "ANTHROPIC_BASE_URL": "my-address"}
     for name, value in own.items():
         monkeypatch.setenv(name, value)
     script = tmp_path / "solve.py"
-    script.write_text(f"import os\ndef clients(): {uses}\nprint(*map(os.getenv, {list(own)}))")
+    clients = "def clients(): import openai, anthropic"
+    script.write_text(f"import os\n{clients}\nprint(*map(os.getenv, {list(own)}))")
     path = write_rows(tmp_path / "rows.jsonl", [{"question": "a", "answer": "7"}])
-    agent = ProgramAgent(f"{sys.executable} -S {script}", ScriptedModel(["7"]), models=models)
+    agent = ProgramAgent(f"{sys.executable} -S {script}", ScriptedModel(["7"]))
     printed = ask(agent, path)[0].steps[0].action.split()
-    assert [word in own.values() for word in printed] == [is_kept] * 2
+    assert [word in own.values() for word in printed] == [False, False]
 
 
 def test_helpers_and_factories_with_a_base_url_are_no_programs(tmp_path):
@@ -156,3 +149,8 @@ def test_helpers_and_factories_with_a_base_url_are_no_programs(tmp_path):
     )
     assert complete_name(str(file)) == f"{file}:Mine"
     assert not needs_model(f"{file}:make")
+
+
+def test_a_missing_path_in_the_option_files_is_named():
+    with pytest.raises(AgentError, match=r"files names `absent\.txt`"):
+        ProgramAgent("true", ScriptedModel(["7"]), files=["absent.txt"])
