@@ -82,7 +82,9 @@ class KeptModel:
         """Return the hash of each file that the code of a game or a teacher names."""
         names = (name for part in self.recipe.demonstrations for name in (part.env, part.teacher))
         places = filter(None, map(_users_code, names))
-        named = ((place, path) for place in places for path in named_paths(place))
+        named = (
+            (place, path) for place in places for path in named_paths(place, with_folders=True)
+        )
         return {key: hash_content(Path(key[1])) for key in named if os.path.isfile(key[1])}
 
 
@@ -107,7 +109,9 @@ def _hash_files(value: Any, key: str = "") -> Any:
     if not isinstance(value, str):
         return value
     if key in ("env", "teacher") and (place := _users_code(value)):
-        digest = source_hash(place, lambda path: _output_note(place, path).exists())
+        digest = source_hash(
+            place, lambda path: _output_note(place, path).exists(), with_folders=True
+        )
         return f"{digest or place}:{value.rpartition(':')[2]}"
     path = os.path.expanduser(value)
     is_path = key == "data" or "/" in value or os.path.isfile(path)

@@ -17,22 +17,27 @@ from functools import lru_cache
 from pathlib import Path
 
 from pz_agents._user_code import is_pz_module
+from pz_agents.sdk.folder_files import list_folder_files
 from pz_envs.datasets import hash_file
 from pz_envs.user_modules import library_folders
 
 _FILE_NAME = re.compile(r"[^\n]{0,200}\w\.\w{1,12}")
+_FIRST_FOLDER = re.compile(r"(?:\./)?([\w-]{1,60})(?:/|$)")
 
 _CACHED_SOURCES = 4096
 """What is found in a source is kept by its bytes, so a package is parsed once and edits count."""
 
 
-def source_hash(place: str, is_written: Callable[[str], bool] | None = None) -> str | None:
+def source_hash(
+    place: str, is_written: Callable[[str], bool] | None = None, *, with_folders: bool = False
+) -> str | None:
     """Return a hash of the code at ``path/file.py`` or in ``package.module``, wherever it lies.
 
     Args:
         place: of the code.
         is_written: tells of each file that the code names whether the code writes it; the others
             are part of the hash. None: no such file is.
+        with_folders: see ``named_paths``.
 
     Returns:
         None: there is no such file or module.
@@ -44,19 +49,20 @@ def source_hash(place: str, is_written: Callable[[str], bool] | None = None) -> 
     if is_written is not None:
         lines += sorted(
             f"{name} {hash_file(Path(path))}\n"
-            for path, name in _named(root, files).items()
+            for path, name in _named(root, files, with_folders).items()
             if os.path.isfile(path) and not is_written(path)
         )
     return hashlib.sha256("".join(lines).encode()).hexdigest()
 
 
-def named_paths(place: str) -> list[str]:
+def named_paths(place: str, *, with_folders: bool = False) -> list[str]:
     """Return the paths that the code at ``place`` may read or write, there or not.
 
     These are the texts in it that look like a file's name, from the code's folder and from the
-    working folder.
+    working folder. ``with_folders`` adds the files in each subfolder that a text names, for code
+    that runs without a journal.
     """
-    return list(_named(*_files(place)))
+    return list(_named(*_files(place), with_folders))
 
 
 def source_files(place: str) -> list[Path]:
@@ -78,8 +84,17 @@ def file_names(values: Iterable[object]) -> list[str]:
 @lru_cache(_CACHED_SOURCES)
 def find_file_names(source: bytes) -> tuple[str, ...]:
     """Return the texts in ``source`` that look like the name of a file."""
-    texts = (node.value for node in ast.walk(_parse(source)) if isinstance(node, ast.Constant))
-    return tuple(file_names(texts))
+    return tuple(file_names(_list_constants(source)))
+
+
+def _find_folder_names(source: bytes) -> list[str]:
+    """Return the first part of each text in ``source`` that may be a relative path."""
+    texts = (text for text in _list_constants(source) if isinstance(text, str))
+    return [match[1] for text in texts if (match := _FIRST_FOLDER.match(text))]
+
+
+def _list_constants(source: bytes) -> list[object]:
+    return [node.value for node in ast.walk(_parse(source)) if isinstance(node, ast.Constant)]
 
 
 def _files(place: str) -> tuple[Path, list[Path]]:
@@ -104,13 +119,18 @@ def _users_files(root: Path, files: list[Path]) -> list[Path]:
     return [file for file in files if not is_pz_module(file.relative_to(root).parts[0])]
 
 
-def _named(root: Path, files: list[Path]) -> dict[str, str]:
+def _named(root: Path, files: list[Path], with_folders: bool) -> dict[str, str]:
     """Return path -> name of each file that a text in the code names."""
     names: dict[str, str] = {}
     for file in _users_files(root, files):
-        for text in find_file_names(file.read_bytes()):
-            for folder in (file.parent, Path.cwd()):
-                names.setdefault(os.path.normpath(folder / text), text)
+        source = file.read_bytes()
+        for home in (file.parent, Path.cwd()):
+            texts = list(find_file_names(source))
+            if with_folders:
+                folders = filter(Path.is_dir, (home / name for name in _find_folder_names(source)))
+                texts += (os.path.relpath(path, home) for path in list_folder_files(folders))
+            for text in texts:
+                names.setdefault(os.path.normpath(home / text), text)
     return {path: name for path, name in names.items() if Path(path) not in files}
 
 

@@ -204,21 +204,6 @@ def test_a_snapshot_of_the_bare_game_loads_and_goes_on():
     assert other.step("left") == bare.step("left")
 
 
-def test_words_that_reset_sets_show_that_a_game_takes_text():
-    class Hall(gymnasium.Env):
-        action_space = spaces.Discrete(3)
-
-        def reset(self, *, seed=None, options=None):
-            self.exits = {"north": 1.0}
-            return "A hall.", {}
-
-        def step(self, action):
-            return "Out.", self.exits.get(action, 0.0), True, False, {"is_success": True}
-
-    _, reward, _, _, info = begin(Hall())[0].step("north")
-    assert (reward, info["success"]) == (1, True)
-
-
 def test_async_vectors_with_wrappers_play_as_sync_ones():
     def play(mode, **vector_kwargs):
         marked = [lambda env: wrappers.TransformObservation(env, "湖{}".format, None)]

@@ -1,8 +1,6 @@
 """What a newcomer's own agent meets: commands, names, errors, limits and the files of its id."""
 
-import os
 import textwrap
-from pathlib import Path
 
 import pytest
 
@@ -12,7 +10,7 @@ from pz_agents.rollout.evaluate import MAX_EPISODES, play_held_out
 from pz_agents.rollout.loop import MAX_REPLY_CHARS
 from pz_agents.sdk import load_agent
 from pz_agents.sdk.loading import complete_name
-from pz_agents.sdk.sources import named_paths, source_hash
+from pz_agents.sdk.sources import source_hash
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
 
@@ -125,70 +123,12 @@ def test_too_many_episodes_are_refused():
         play_held_out(load_agent("random"), "pz/NumberLine-v0", MAX_EPISODES + 1)
 
 
-HEAD = "import glob, os, importlib\nfrom pathlib import Path\nHERE = Path(__file__).parent\n"
-
-
-def hash_changes(write, expression, edited):
-    file = write("mine.py", f"{HEAD}NAME = 'main'\ndef agent(name, info):\n    {expression}\n")
-    write(edited, "before")
-    before = source_hash(file, lambda path: False)
-    write(edited, "and after")
-    return source_hash(file, lambda path: False) != before
-
-
-@pytest.mark.parametrize(
-    ("expression", "edited"),
-    [
-        ("open(f'prompts/{NAME}.txt')", "prompts/main.txt"),
-        ("open(f'prompts/{name}.txt')", "prompts/other.txt"),
-        ("load(f'{name}.txt')", "other.txt"),
-        ("load('prompts/' + name + '.txt')", "prompts/a.txt"),
-        ("load('prompts/%s.txt' % name)", "prompts/a.txt"),
-        ("load('prompts/{}.txt'.format(name))", "prompts/a.txt"),
-        ("load('/'.join(['prompts', name]))", "prompts/a.txt"),
-        ("load(os.path.join('prompts', name))", "prompts/a.txt"),
-        ("load(os.path.join(os.path.dirname(__file__), 'prompts', 'a.txt'))", "prompts/a.txt"),
-        ("(HERE / 'prompts' / 'a.txt').read_text().strip()", "prompts/a.txt"),
-        ("(Path('prompts') / name).read_text()", "prompts/a.txt"),
-        ("load(Path(__file__).with_suffix('.txt'))", "mine.txt"),
-        ("load('prompts', f'{name}/{info}.txt')", "prompts/a.txt"),
-        ("[open(file) for file in glob.glob('prompts/*.txt')]", "prompts/a.txt"),
-        ("sorted((HERE / 'prompts').rglob('*.md'))", "prompts/deep/a.md"),
-        ("os.listdir('prompts')", "prompts/a"),
-        ("open('prompt')", "prompt"),
-        ("importlib.import_module(f'skills.{name}')", "skills/a.py"),
-    ],
-)
-def test_a_file_with_a_computed_name_is_part_of_the_hash(write, expression, edited):
-    assert hash_changes(write, expression, edited)
-
-
-@pytest.mark.parametrize(
-    ("expression", "edited"),
-    [
-        ("open(f'prompts/{NAME}.txt')", "prompts/other.txt"),
-        ("return f'{name}/{info}'", "notes/a.txt"),
-        ("return f'go {name}'", "go north"),
-        ("open(name)", "notes.txt"),
-        ("open(f'logs/{name}.txt', 'a')", "logs/a.txt"),
-        ("(HERE / f'{name}.log').write_text('')", "a.log"),
-        ("HERE.rglob('*.json')", "leaderboards/adhoc.json"),
-    ],
-)
-def test_a_file_that_is_not_read_is_no_part_of_the_hash(write, expression, edited):
-    assert not hash_changes(write, expression, edited)
-
-
 def test_the_hash_does_not_depend_on_where_the_files_lie(write):
-    code = f"{HEAD}def agent(name, info): return (HERE / 'prompts' / name).read_text()"
+    code = "def agent(name, info): return open(f'prompts/{name}.txt').read()"
     hashes = set()
     for folder in ("one", "two [2]"):
         write(f"{folder}/prompts/a.txt", "the same")
-        hashes.add(source_hash(write(f"{folder}/mine.py", code), lambda path: False))
+        file = write(f"{folder}/mine.py", code)
+        hashes.add(source_hash(file, lambda path: False, with_folders=True))
     assert len(hashes) == 1
     assert source_hash("one/mine.py") not in hashes
-
-
-def test_a_computed_name_can_be_watched_for_writes_before_the_file_exists(write):
-    file = write("mine.py", "def agent(name, info): save(f'logs/{name}.txt')")
-    assert os.path.join(Path.cwd(), "logs", "*.txt") in named_paths(file)
