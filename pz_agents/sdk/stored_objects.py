@@ -88,18 +88,10 @@ class LiveObject:
         self.hashes = sorted(set(filter(None, map(source_hash, self._places))))
 
     def path_in(self, folder: Path, file_name: str) -> Path:
-        """Return the ``.py`` file that has this object in ``folder``, or that will have it."""
-
-        def locate(loader: str) -> Path:
-            digest = hashlib.sha256(f"{self._home}\n{file_name}\n{loader}".encode()).hexdigest()
-            return folder.absolute() / digest[:16] / file_name
-
-        marks = (self.fingerprint.hexdigest(), f"_MODULES = {self.hashes!r}", f"\n{self._name} = ")
-        for path in sorted(folder.absolute().glob(f"*/{glob.escape(file_name)}")):
-            loader = path.read_text("utf-8", "replace")
-            if all(mark in loader for mark in marks) and locate(loader) == path:
-                return path
-        return locate(self._loader())
+        """Return the ``.py`` file that ``store`` writes into ``folder``."""
+        loader = self._find_loader(folder, file_name)
+        digest = hashlib.sha256(f"{self._home}\n{file_name}\n{loader}".encode()).hexdigest()
+        return folder.absolute() / digest[:16] / file_name
 
     def store(self, path: Path) -> None:
         """Write the ``.py`` file and the pickle.
@@ -120,8 +112,7 @@ class LiveObject:
             pickler.dump(list(pickler.definitions))
             _unpickle(data.getvalue(), path, applies_changes=False)
         write_atomic(path.with_name(_PICKLE), data.getvalue())
-        if not path.exists():
-            write_atomic(path, self._loader())
+        write_atomic(path, self._find_loader(path.parents[1], path.name))
         _stored_here.add(path.parent.resolve())
 
     def _users_modules(self) -> list[ModuleType]:
@@ -138,8 +129,13 @@ class LiveObject:
             module for name, module in modules if name.startswith(prefixes) and is_users(module)
         ]
 
-    def _loader(self) -> str:
-        """Return the source of the ``.py`` file."""
+    def _find_loader(self, folder: Path, file_name: str) -> str:
+        """Return the source of the ``.py`` file; one that is stored keeps its cells and runs."""
+        marks = (self.fingerprint.hexdigest(), f"_MODULES = {self.hashes!r}", f"\n{self._name} = ")
+        for path in sorted(folder.glob(f"*/{glob.escape(file_name)}")):
+            loader = path.read_text("utf-8", "replace")
+            if all(mark in loader for mark in marks):
+                return loader
         files = {file for place in self._places for file in source_files(place)}
         names = (find_file_names(file.read_bytes()) for file in files)
         texts = self.fingerprint.texts.union(*names)

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -422,6 +423,43 @@ def run_matrix(specs):
     algorithms, seeds = sorted({s.algorithm for s in specs}), sorted({s.seed for s in specs})
     row = {"algorithms": algorithms, "environments": [LINE], "episodes": 1, "max_turns": 1}
     return pz_bench.run({"name": "s", "seeds": seeds, "rows": [row]})
+
+
+def count_cells(algorithm, **values):
+    """Measure one row through ``pz_bench.run``, and return how many cells the store has then."""
+    row = {"algorithms": [algorithm], "environments": [LINE], "episodes": 1, "max_turns": 1}
+    pz_bench.run({"name": "s", "seeds": [0], "rows": [row | values]})
+    return len(store.cell_folders(RUNS))
+
+
+def test_edited_prompt_and_helper_each_give_a_new_cell():
+    edit("prompts/main.txt")
+    edit("agents/naming.py", "NAME = 'main'\n")
+    (spec,) = agent("open(f'prompts/{naming.NAME}.txt').read()", "import naming")
+    assert [count_cells(spec.algorithm) for _ in range(2)] == [1, 1]
+    edit("prompts/main.txt")
+    assert count_cells(spec.algorithm) == 2
+    edit("agents/naming.py")
+    assert [count_cells(spec.algorithm) for _ in range(2)] == [3, 3]
+
+
+def test_edited_prompt_of_a_command_gives_a_new_cell():
+    edit("prompts/main.txt", "+")
+    edit("agents/play.sh", "echo $$ >> calls.txt; cat prompts/*\n")
+    command, values = "program:sh agents/play.sh", {"models": ["scripted:+"]}
+    assert [count_cells(command, **values) for _ in range(2)] == [1, 1]
+    Path("prompts/main.txt").write_text("-")
+    assert [count_cells(command, **values) for _ in range(2)] == [2, 2]
+
+
+def test_changed_variable_of_a_notebook_gives_a_new_cell(monkeypatch):
+    monkeypatch.setitem(sys.modules, "__main__", notebook := ModuleType("__main__"))
+    exec("MOVE = '+'\ndef play(observation, info): return MOVE", vars(notebook))
+    assert [count_cells(notebook.play) for _ in range(2)] == [1, 1]
+    notebook.MOVE = "-"
+    assert count_cells(notebook.play) == 2
+    notebook.MOVE = "+"
+    assert count_cells(notebook.play) == 2
 
 
 def test_copies_with_other_templates_get_a_row_each():
