@@ -310,7 +310,6 @@ def _drop_logs(paths: Iterable[str], logs: Iterable[str]) -> set[str]:
 def _find_listed(folder: str, read: Collection[str], cwd: str) -> set[str]:
     """Return a folder's files with the suffix of one that was read; all if none was."""
     inside = [Path(path).relative_to(folder) for path in read if is_below(path, folder)]
-    inside = [path for path in inside if folder != cwd or path.suffix != ".py"]
     patterns = set() if inside or folder == cwd else {"*"}
     for path in inside:
         # The whole project is too large to search.
