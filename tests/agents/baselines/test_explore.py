@@ -487,5 +487,5 @@ def test_quick_lists_have_the_way_through_zork_and_change_nothing():
 
 @pytest.mark.filterwarnings("error::DeprecationWarning")
 def test_stored_name_loads_without_warning():
-    assert name_of(ExploreAgent) == "pz_agents.explore.agent:ExploreAgent"
+    assert name_of(ExploreAgent) == "pz_agents.baselines.explore.agent:ExploreAgent"
     assert load_object(name_of(ExploreAgent)) is ExploreAgent
