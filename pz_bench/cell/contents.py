@@ -301,7 +301,7 @@ def _code(row: EnvRow, player: str) -> dict[str, str]:
     """Return the hash of an environment's code by the name of its file or module."""
     if row.id == QUESTIONS_ENV:  # pz's own code is in no id, but how it splits a file is
         return dict(SPLIT_RULE)
-    if row.entry_point.startswith("pz_envs."):
+    if row.entry_point.startswith(("pz_envs.", "pz_bench.")):
         return {}
     source = (row.id if ":" in row.id else row.entry_point).rpartition(":")[0]
     return {os.path.basename(source): hash_source(source, player, f"the environment `{row.name}`")}

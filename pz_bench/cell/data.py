@@ -37,7 +37,7 @@ def normalize_data(
 ) -> dict[str, str]:
     """Return a cell's data hashes in the form that all cells with the same tasks share.
 
-    Files that lay in the folder of an environment which reads none are left out.
+    Files that lay in the folder of an environment which reads none are left out, and so is pz's code.
     """
     arguments = [spec.env_kwargs, spec.train.get("env_kwargs", spec.env_kwargs)]
     if spec.train.get("envs"):  # each further game may have its own
@@ -45,7 +45,8 @@ def normalize_data(
     groups: dict[tuple[str, str], dict[str, str]] = {}
     for key, digest in data.items():
         prefix, env, name = _NAME.findall(key)[0]
-        groups.setdefault((prefix, env or spec.env), {})[name] = digest
+        if not name.startswith("pz_bench."):
+            groups.setdefault((prefix, env or spec.env), {})[name] = digest
     normalized: dict[str, str] = {}
     for (prefix, env), hashes in groups.items():
         if env.startswith("pz/"):  # to find another id may run a user's code

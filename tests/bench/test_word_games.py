@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 from old_cells import store_old_cell
 
-from pz_bench import report, store
+from pz_bench import report, runner, store
+from pz_bench.cell import CellSpec, identity
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.word_games import SPLITS, Crates, Opposite
 from pz_envs.errors import ConfigError
@@ -39,6 +40,16 @@ def test_old_cell_pairs_with_a_new_one(make_cell, tmp_path):
     assert first == second
     assert (first.status, first.value) == ("ranked", 0.25)
     assert first.tasks <= 36
+
+
+def test_cell_with_a_hash_of_the_games_code_is_found(tmp_path):
+    spec = CellSpec(algorithm="random", env="pz_bench.word_games:Crates")
+    assert identity(spec)["data"] == {}
+    stored = store.create_cell(
+        tmp_path, spec, identity(spec) | {"data": {"pz_bench.word_games": "0" * 64}}
+    )
+    store.write_cell(stored, replace(store.read_cell(stored), status="done"))
+    assert runner.plan(tmp_path, [spec])[0].id == stored.name
 
 
 def test_unknown_split_is_refused():

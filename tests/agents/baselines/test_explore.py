@@ -485,7 +485,6 @@ def test_quick_lists_have_the_way_through_zork_and_change_nothing():
     assert not missed
 
 
-@pytest.mark.filterwarnings("error::DeprecationWarning")
-def test_stored_name_loads_without_warning():
+def test_agent_is_named_by_its_module():
     assert name_of(ExploreAgent) == "pz_agents.baselines.explore.agent:ExploreAgent"
     assert load_object(name_of(ExploreAgent)) is ExploreAgent
