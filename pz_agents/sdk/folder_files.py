@@ -42,10 +42,11 @@ def given_files(words: Sequence[str]) -> list[Path]:
 
 
 def list_command_files(words: Sequence[str]) -> list[Path]:
-    """Return the files that a command may read, beside its ``given_files``."""
-    given = given_files(words)
-    folders = [file.parent for file in given if _is_script(file)]
-    return [file for file in list_folder_files([*folders, Path.cwd()]) if file not in given]
+    """Return the files that a command may read, beside its scripts and arguments."""
+    scripts = list(filter(_is_script, given_files(words)))
+    files = list_folder_files([*(script.parent for script in scripts), Path.cwd()])
+    given = {*scripts, *given_files(words[1:])}
+    return [file for file in files if file not in given]
 
 
 def check_files(files: str | Sequence[str]) -> None:

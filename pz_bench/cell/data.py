@@ -37,7 +37,7 @@ def normalize_data(
 ) -> dict[str, str]:
     """Return a cell's data hashes in the form that all cells with the same tasks share.
 
-    Files that lay in the folder of an environment which reads none are left out, and so is pz's code.
+    Left out are pz's own code, and files that lay in the folder of an environment which reads none.
     """
     arguments = [spec.env_kwargs, spec.train.get("env_kwargs", spec.env_kwargs)]
     if spec.train.get("envs"):  # each further game may have its own
