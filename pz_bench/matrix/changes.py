@@ -56,7 +56,8 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
         runs: the store.
         jobs: the plan.
         listed: ids of the cells that the same matrix had when it last ran. A job follows one of
-            these even if its arguments differ; it follows another cell only if they are equal.
+            these even if its arguments differ; it follows another finished cell only if they are
+            equal.
 
     Raises:
         NewerFormatError: a cell is from a later release.
@@ -73,7 +74,7 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
         candidates = [
             (cell, _list_causes(runs, files, cell, job))
             for cell in stored.get(table_key(job.spec), ())
-            if cell.id in listed or cell.spec.slot[-1] == job.spec.slot[-1]
+            if cell.id in listed or cell.spec.slot[-1] == job.spec.slot[-1] or cell.status != "done"
         ]
         if candidates:
             cell, causes = min(

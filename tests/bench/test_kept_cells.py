@@ -262,8 +262,8 @@ def test_a_stopped_training_is_continued_or_named(capsys, monkeypatch):
     folder = store_with_other_names(*plan())
     monkeypatch.setattr("pz_agents.training.checkpoint.last_step", lambda run: 1)
     assert plan_matrix(capsys, ROW)["id"] == folder.name
-    changed = plan_matrix(capsys, ROW | {"episodes": 6})["changed"]
-    assert changed.startswith("`episodes` was 5 and is 6")
+    changed = plan_matrix(capsys, ROW | {"train": TRAIN | {"steps": 2}})["changed"]
+    assert changed.startswith("`train.steps` was 1 and is 2")
     assert f"{folder.name} is not continued" in changed
 
 
@@ -469,3 +469,24 @@ def test_old_priorzero_cell_is_marked_if_its_model_wrote_commands(language):
     [name] = finish(plan(environments=[LINE], **row), release="0.7.0")
     marks = list_changes(store.read_cell(store.cell_folder(RUNS, name)), Effect.MARK)
     assert ("proposals" in [change.name for change in marks]) == bool(language)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "section", "stored", "mark"),
+    [
+        ("unizero", "learner", lambda learner: {"loss": learner}, ""),
+        ("planner", "tuning", lambda tuning: {}, "`train.tuning.drop_partial_credit` was false"),
+    ],
+)
+def test_an_old_identity_is_compared_under_todays_names(algorithm, section, stored, mark):
+    row = {"algorithms": [algorithm], "models": [], "train": {"steps": 1}}
+    (job,) = plan(**row)
+    train = job.parts["spec"]["train"]
+    spec = job.parts["spec"] | {"train": train | {section: stored(train[section])}}
+    folder = store.create_cell(RUNS, job.spec, {**job.parts, "spec": spec})
+    store_old_cell(folder, replace(store.read_cell(folder), status="done", release="0.12.0"), 12)
+    for _ in range(2):  # also after it was written in today's format
+        (job,) = plan(**row)
+        assert job.id == folder.name
+        assert mark in job.other_defaults if mark else not job.other_defaults
+        store.write_cell(folder, store.read_cell(folder))
