@@ -244,11 +244,6 @@ class Household:
         """Whether the goal of the PDDL problem holds."""
         self.begin()
 
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        """Unpickle, and derive the facts and moves anew: up to 0.8.0, they had other fields."""
-        vars(self).update(state)
-        self._set(self._state, self.won)
-
     def begin(self) -> str:
         """Put everything back to the start and return the introduction with the task."""
         world = self.world

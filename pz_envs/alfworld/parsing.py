@@ -21,7 +21,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from pz_envs.errors import DataError
 
@@ -63,12 +63,6 @@ class Facts:
         self._fixed = facts
         self._indexes: dict[tuple[str, int], dict[str, tuple[Fact, ...]]] = {}
         self._changing: Mapping[str, set[Fact]] = {}
-
-    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
-        """Unpickle. Up to 0.8.0, the fixed facts were in ``_sets``, and there were no names."""
-        _, slots = state
-        Facts.__init__(self, slots.get("_sets", slots["_fixed"]), slots.get("names"))
-        self._changing = slots["_changing"]
 
     def with_changing(self, changing: Mapping[str, set[Fact]]) -> Facts:
         """Return a view that shares the fixed facts and also reads ``changing``, which may vary."""

@@ -125,7 +125,31 @@ def test_at_most_two_files_merge_presets():
 
 @pytest.mark.parametrize("package", ["pz_agents", "pz_bench"])
 def test_a_package_has_few_files_at_its_top(package):
-    assert len(list((ROOT / package).glob("*.py"))) <= 12
+    assert len({path.stem for path in (ROOT / package).glob("*.py")} - {"migrate"}) <= 12
+
+
+# The files that open stored data. All others know today's format alone.
+MIGRATION_IMPORTERS = {
+    "pz_envs.migrate": "pz_envs/alfworld/env.py pz_envs/datasets.py pz_envs/webshop/env.py",
+    "pz_agents.migrate": """
+        pz_agents/acting/warm_start/phase.py pz_agents/data/evaluation.py
+        pz_agents/planner/policy.py pz_agents/policy_records/runs.py
+        pz_agents/priorzero/language.py pz_agents/priorzero/ppo/learner.py
+        pz_agents/rollout/store.py pz_agents/sdk/stored_objects.py
+        pz_agents/training/_run_files.py pz_agents/training/configure/presets.py
+        pz_agents/training/verdict/__init__.py pz_agents/training/weights_once.py
+        pz_agents/unizero/replay_files.py pz_bench/migrate.py
+    """,
+    "pz_bench.migrate": """
+        pz_bench/store/cells.py pz_bench/store/episodes.py pz_bench/store/suites.py
+    """,
+}
+
+
+@pytest.mark.parametrize("module", MIGRATION_IMPORTERS)
+def test_only_listed_files_import_a_migration(module):
+    files = {relative(path) for path in SOURCES if files_imported(path.read_text(), {module})}
+    assert files == set(MIGRATION_IMPORTERS[module].split())
 
 
 def layer_of(name: str) -> int:

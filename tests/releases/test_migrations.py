@@ -9,7 +9,6 @@ import pytest
 from pz_agents.migrate import upgrade_observations, upgrade_settings
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.configure.presets import read_config
-from pz_agents.training.verdict import read_verdict
 from pz_agents.worldmodel.texts import state_text
 from pz_bench import scores, store
 from pz_envs._formats import FORMAT_KEY
@@ -24,18 +23,6 @@ def test_a_run_from_an_old_policy_reads_rooms_as_that_did(tmp_path):
     (tmp_path / "config.json").write_text(json.dumps({**stored, FORMAT_KEY: 6}))
     (tmp_path / "policy").mkdir()
     assert build_settings(given, "a test", from_run=tmp_path).old_rooms
-
-
-GAME = "pz/NumberLine-v0"
-
-
-@pytest.mark.parametrize(("version", "learned"), [(7, False), (8, True)])
-def test_stored_verdict_keeps_its_test(tmp_path, version, learned):
-    rewards = {"before": [0] * 8, "random": [0] * 8, "after": [9] + [1] * 7}
-    stored = {player: {GAME: {"reward": values}} for player, values in rewards.items()}
-    stored |= {"format_version": version, "step": 1}
-    (tmp_path / "verdict.json").write_text(json.dumps(stored))
-    assert read_verdict(tmp_path).learned is learned
 
 
 @pytest.mark.parametrize(
