@@ -32,6 +32,14 @@ _WORD_TASK_BY_SEED = re.compile(r"(Crates|Opposite)/(train|dev|test)/([0-9]+)")
 _R3L = ("r3l", "r3l-trinity-fork", "r3l-trinity-release")
 _GRID_TITLE = "Seven methods in six environments"
 
+_PICKLED_FIELDS = """
+    spec id identity status reason command sha256 seconds train_metrics code episodes release
+    gpu_seconds on_training_data trained_tasks evaluated_tasks play warnings weights
+    start_weights row_label column_label folders spending usd superseded misplayed metric given
+    inputs created changes findings other_defaults training_usd agent_changed no_update
+    needs_all_columns current_data training_cpu_seconds included regraded evaluation
+"""
+
 
 def upgrade_cell(
     values: Values, format: int, read_training: Callable[[], Mapping[str, Any]]
@@ -120,6 +128,14 @@ def _derive_evaluation(spec: Values) -> Values:
     evaluation = {name: spec[name] for name in names if name in spec}
     evaluation |= {name: spec[f"max_{name}"] for name in limits if f"max_{name}" in spec}
     return evaluation | {"mean": mean}
+
+
+def upgrade_pickled_cell(state: Values | list[Any]) -> Values:
+    """Return the fields of a pickled ``CellResult``. Up to 0.12.0, they were a list."""
+    if isinstance(state, dict):
+        return state
+    values = zip(_PICKLED_FIELDS.split(), state, strict=False)
+    return {name: value for name, value in values if name not in ("misplayed", "findings")}
 
 
 def upgrade_episode(values: Values, format: int) -> Values:

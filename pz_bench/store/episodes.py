@@ -27,6 +27,7 @@ from pz_bench.store.files import (
     parse_versioned,
 )
 from pz_envs.errors import DataError
+from pz_envs.pickles import unpickle_with_defaults
 
 COMMANDS = "admissible_commands"
 PROMPT = "prompt"
@@ -41,6 +42,7 @@ _SCORES_ONLY = b'"scores_only":true,"seconds":'
 """How ``to_line`` marks an episode without its transcript."""
 
 
+@unpickle_with_defaults
 @dataclass(frozen=True, slots=True)
 class EpisodeRecord:
     """One evaluated episode, as a line of ``episodes.jsonl``.

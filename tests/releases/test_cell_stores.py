@@ -1,7 +1,9 @@
 """Stores written by earlier releases open whole, and files of a later release are refused."""
 
 import json
+import pickle
 import shutil
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -199,3 +201,15 @@ def test_a_run_of_grid_keeps_the_grid_of_0_7_apart(tmp_path, caplog):
     assert [cell.id for cell in store.read_suite(tmp_path, "grid").cells] == [job.id]
     assert store.read_suite(tmp_path, "grid-0.7.0").cells == old.cells
     assert "now the suite grid-0.7.0" in caplog.text
+
+
+def test_a_pickled_cell_keeps_its_fields_also_from_the_list_of_0_12():
+    cell = store.read_result(store.cell_folders(SAMPLES / "format-12")[0])
+    assert pickle.loads(pickle.dumps(cell)) == cell
+    names = [field.name for field in fields(cell) if field.name != "upgraded_train"]
+    state = [getattr(cell, name) for name in names]
+    state.insert(names.index("other_defaults"), ())  # findings
+    state.insert(names.index("metric"), "")  # misplayed
+    loaded = object.__new__(store.CellResult)
+    loaded.__setstate__(state)
+    assert (loaded, loaded.given) == (cell, cell.given)
