@@ -216,7 +216,11 @@ def upgrade_planner(saved: Mapping[str, Any]) -> dict[str, Any]:
 
 def upgrade_warm_start_phase(saved: Mapping[str, Any], games: int) -> dict[str, Any]:
     """Return the phase of a warm start in so many ``games``; format 9 lacks some evidence."""
-    empty = {"validation_trend": {}, "first_wins": [{}] * games, "best_returns": [{}] * games}
+    empty: dict[str, Any] = {
+        "validation_trend": {},
+        "first_wins": [{}] * games,
+        "best_returns": [{}] * games,
+    }
     return {**empty, **saved}
 
 

@@ -9,8 +9,9 @@ import pytest
 from pz_agents.migrate import upgrade_observations, upgrade_settings
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.configure.presets import read_config
+from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import state_text
-from pz_bench import scores, store
+from pz_envs import Outcome
 from pz_envs._formats import FORMAT_KEY
 
 LINE = "pz/NumberLine-v0"
@@ -28,13 +29,11 @@ def test_a_run_from_an_old_policy_reads_rooms_as_that_did(tmp_path):
 @pytest.mark.parametrize(
     ("kind", "added", "default"),
     [
-        (store.EpisodeRecord, "imagined_steps", None),
-        (store.EpisodeRecord, "flaws", {}),
-        (store.CellResult, "training_cpu_seconds", 0.0),
-        (scores.Score, "training_cpu_seconds", None),
+        (Trajectory, "cut_by_game", False),
+        (Outcome, "truncated", False),
     ],
 )
-def test_pickled_result_gains_the_new_fields(kind, added, default):
+def test_pickled_record_gains_the_new_fields(kind, added, default):
     names = [field.name for field in fields(kind)]
     result = kind.__new__(kind)
     result.__setstate__(names[: names.index(added)])
