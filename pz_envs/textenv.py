@@ -435,8 +435,6 @@ class TextEnv(gymnasium.Env[str, str]):
         if self._outcome is None:
             raise EnvError("nothing to save; call reset() before snapshot()")
         outcome = {name: getattr(self._outcome, name) for name in Outcome.__match_args__}
-        if not outcome["truncated"]:
-            del outcome["truncated"]  # as earlier releases wrote it
         header = {
             FORMAT_KEY: FORMAT_VERSION,
             "family": self.family,

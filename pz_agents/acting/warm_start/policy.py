@@ -43,14 +43,13 @@ class WarmPolicy:
         is_prior: false if it has found nothing, and so does not guide the search.
     """
 
-    is_prior = True  # also for pickles of 0.9.0
-
     def __init__(self) -> None:
         self._table = np.zeros((SIZE, 2), np.float32)
         self._scratch = np.zeros(BUCKETS)
         self.boilerplates: list[Counter[str]] = []
         self.loop_trial = LoopTrial()
         self.plays_alone = True
+        self.is_prior = True
 
     def predict(self, features: TurnFeatures, *, penalizes: bool) -> Floats:
         """Return the probabilities [A]; none is 0."""
