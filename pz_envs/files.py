@@ -1,5 +1,6 @@
-"""Files that other processes may use too: atomic writes, locks, and SQLite's shared log.
+"""Files that others may use too: the rule for outputs, atomic writes, locks, SQLite's shared log.
 
+pz writes only into a new or empty place, or over what it wrote itself (``check_output``).
 A reader sees the old file or the new one, never half of either. A lock has one holder at a time,
 and a holder that dies, however it dies, is no obstacle.
 """
@@ -13,20 +14,48 @@ import hashlib
 import os
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from pz_envs.errors import InfraError
+from pz_envs.errors import ConfigError, InfraError
 from pz_envs.platforms import read_boot_id
 
 if TYPE_CHECKING:
     import sqlite3
 
+_IN_EMPTY_FOLDERS = (".DS_Store", ".gitignore", ".gitkeep", "lost+found")
 _LOOK_SECONDS = 0.1
 _READER_SECONDS = 2.0
 """How long a lock is waited for that is only shared, as it is during ``is_taken``."""
 _NO_LOCKS = (errno.ENOSYS, errno.ENOLCK, errno.ENOTSUP, errno.EOPNOTSUPP)
+
+
+def check_output(path: Path | str, is_own: Callable[[Path], bool] | None = None) -> None:
+    """Refuse an output unless its place is new or empty, or pz wrote what is there.
+
+    Call it before any work, and before anything is written.
+
+    Args:
+        path: the file or folder that the user named.
+        is_own: says by the content of ``path`` whether this output wrote it. It is asked only
+            about a place that is not empty. An ``OSError`` or ``ValueError`` in it means no.
+
+    Raises:
+        ConfigError: the place holds something else.
+    """
+    path = Path(path)
+    if path.is_dir():
+        is_free = all(entry.name in _IN_EMPTY_FOLDERS for entry in path.iterdir())
+    else:  # A pipe or a device, such as /dev/stdout, holds nothing.
+        is_free = not path.is_file() or path.stat().st_size == 0
+    with contextlib.suppress(OSError, ValueError):
+        is_free = is_free or (is_own is not None and is_own(path))
+    if not is_free:
+        raise ConfigError(
+            f"{path} already holds something else, which pz does not overwrite. Name a new or "
+            "empty place, or move it away"
+        )
 
 
 def write_atomic(path: Path | str, data: bytes | str) -> None:
