@@ -63,7 +63,8 @@ class Exploration:
     uses_policy: half of the episodes do without, so that the policy does not only imitate itself.
     optimism: the level at which it follows the kept graph; None: it does not.
     is_greedy: whether it has so far played as a held-out episode would, but for the temperature.
-    is_random: whether all its commands are drawn uniformly.
+    is_random: whether all its commands are drawn without a search: uniformly, or from the prior
+        with ``samples_prior``.
     is_by_scores: whether the scores decide it, so that its return measures them.
     """
 
@@ -74,6 +75,7 @@ class Exploration:
     optimism: int | None = None
     is_greedy: bool = True
     is_random: bool = False
+    samples_prior: bool = False
     is_by_scores: bool = True
 
 
@@ -359,6 +361,8 @@ class PlannerActor(PriorActor):
             )
         if self._explore and not route and stream.random() < how.epsilon:
             scores, temperature, how.is_greedy = np.zeros(len(commands)), 1.0, False
+            if how.samples_prior and opinion.scores is not None:
+                scores = opinion.scores
         elif allowed is not None:
             scores = np.where(allowed, scores, -np.inf)
         place = int(np.argmax(scores + temperature * stream.gumbel(size=len(scores))))

@@ -43,9 +43,6 @@ _LIST_LOSS = 0.5
 _POLICY_ERROR = 0.3
 """What a wrong policy counts for in an example's priority; a wrong value counts for up to 1."""
 
-_RARE_WINS = 0.25
-"""Below this win rate, the best quarter of the episodes has defeats among it."""
-
 _FULL_ERROR = 0.15
 """Below this mean of the new episodes' largest errors, the critic takes fewer updates."""
 
@@ -258,7 +255,7 @@ class CriticLearner(AveragingUpdater):
 
     def _seeks_wins(self, episodes: Sequence[Episode]) -> bool:
         """Return whether wins count in place of returns: a first win may cost more than to quit."""
-        if not self._settings.seeks_wins or self._policy.profile.win_rate >= _RARE_WINS:
+        if not self._settings.seeks_wins or not self._policy.profile.has_rare_wins:
             return False
         return any(episode.won for episode in episodes) and do_wins_pay(episodes)
 

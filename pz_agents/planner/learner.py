@@ -27,7 +27,7 @@ from pz_agents.planner.prior import TextPrior
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.reader.memory import MAX_INSTRUCTION_TOKENS, MAX_OBSERVATION_TOKENS
 from pz_agents.planner.replay import Episode, find_steps
-from pz_agents.planner.settings import STEPS, PlannerSettings
+from pz_agents.planner.settings import PlannerSettings
 from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
@@ -116,7 +116,7 @@ class PlannerLearner:
 
     def has_converged(self) -> bool:
         """Return whether the last steps won nearly every episode without exploration."""
-        return self.settings.stop_early and self.settings.steps <= STEPS and self._wins_steadily()
+        return self.settings.stop_early and self._wins_steadily()
 
     def is_memorized(self) -> bool:
         """Return whether the kept graph may win training tasks that the networks cannot."""

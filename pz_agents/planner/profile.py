@@ -27,6 +27,9 @@ MAX_CANDIDATES = 48
 _RECENT_EPISODES = 128
 _EARLY_EPISODES = 64
 _RARE = 0.1
+_RARE_WINS = 0.25
+"""Below this win rate, the best quarter of the episodes has defeats among it."""
+
 _LIST_COVERAGE = 0.95
 _MESSAGE_CONFLICTS = 0.02
 _OTHER_RESULTS = {"list": 0.1, "observation": 0.33}
@@ -85,6 +88,11 @@ class Profile:
     def is_deterministic(self) -> bool:
         """Whether a command is taken to have one result in each observation."""
         return not (self.remembers or self.has_chance)
+
+    @property
+    def has_rare_wins(self) -> bool:
+        """Whether too few episodes are won for the best ones to be all wins."""
+        return self.win_rate < _RARE_WINS
 
     @property
     def can_imagine(self) -> bool:

@@ -39,8 +39,8 @@ class PlannerSettings(PlaySettings):
     """Training steps; each collects episodes and learns from them."""
 
     stop_early: bool = False
-    """Whether a run of at most 30 steps ends once it wins nearly all episodes that it plays without
-    exploration. It is on where `steps` is not given."""
+    """Whether a run ends once it wins nearly all episodes that it plays without exploration.
+    It is on where `steps` is not given."""
 
     episodes_per_step: int = Field(default=32, ge=1)
     """Episodes collected a step, of each game."""

@@ -34,7 +34,7 @@ from pz_agents.acting.warm_start.settings import OptionalWarmStart
 from pz_agents.learner.workload import USED_TURNS, Workload
 from pz_agents.models import KINDS, load_model, untrainable
 from pz_agents.models.protocol import LanguageModel
-from pz_agents.planner.actor import PlannerActor, Play
+from pz_agents.planner.actor import Exploration, PlannerActor, Play
 from pz_agents.planner.agent import PlannerAgent
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.prior import TextPrior
@@ -72,6 +72,10 @@ _UNIFORM_SHARE, _LEARNED_UNIFORM_SHARE = 0.05, 0.001
 
 _FAILURE_PENALTY = 10.0
 """Nats that a learned prior takes from a command for each time it has failed in this episode."""
+
+_SAMPLED_SHARE = 0.75
+"""While wins are rare, this share of training episodes is sampled from a learned prior. A search
+that knows no reward avoids the command that ends the game. Tried on Sandwich and Courier."""
 
 WEIGHTS_FILE = "prior_weights.json"
 _MODES = ("both", "prior", "llm", "wm")
@@ -129,8 +133,8 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
 
     @property
     def seeks_wins(self) -> bool:
-        """Whether rare wins are sought: they are in a run with a warm start."""
-        return self.warm_start is not None
+        """Whether rare wins are sought: by a run with a warm start, and by PriorZero's MCTS."""
+        return self.warm_start is not None or self.search == "mcts"
 
     @property
     def is_smoke_run(self) -> bool:
@@ -312,6 +316,16 @@ class LearnedPriorActor(GuidedPlannerActor):
     def __init__(self, *args: Any, learned: TextPrior, alone: bool = False, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._learned, self._is_alone = learned, alone
+
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Also draw whether a training episode is sampled from the prior, without a search."""
+        super().begin(position, turns, stream)
+        profile = self._policy.profile
+        needs_wins = self._settings.seeks_wins and profile.has_rare_wins and profile.lacks_gains
+        if needs_wins and not self._policy.route and stream.random() < _SAMPLED_SHARE:
+            self._plays[position.slot].exploration = Exploration(
+                epsilon=1.0, is_random=True, samples_prior=True, is_by_scores=False
+            )
 
     def ask_prior(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
