@@ -57,6 +57,7 @@ def write_out(spec: Spec, parts: Identity) -> dict[str, Any]:
 
     model = spec.model and change_folder(spec.model, os.path.basename)
     values = spec.model_dump(mode="json")
+    values.pop("run_method", None)  # only a name for the run, whose weights are among the inputs
     for tasks in filter(None, (values, values.get("trained_on"))):
         tasks["env_kwargs"] = drop_file_arguments(tasks["env"], tasks["env_kwargs"])
     return {**map_texts(values, shorten), "model": model}

@@ -110,13 +110,13 @@ def _find_by_model(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[
 def _find_by_method(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     """Return the labels of the rows whose method is ``name``, with or without what it adds.
 
-    So ``priorzero`` finds ``priorzero + warm start`` and ``priorzero+ppo``.
+    So ``priorzero`` finds ``priorzero + heads`` and ``priorzero+ppo``.
     """
     method = re.compile(rf"{re.escape(name)}($|[ +])")
     return sorted(
         label
         for label, row in rows.items()
-        if label.partition(" · ")[0] == name or any(method.match(cell.spec.method) for cell in row)
+        if label.startswith(f"{name} + ") or any(method.match(cell.spec.method) for cell in row)
     )
 
 

@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents.algorithms import TRAINERS, short_name
+from pz_agents.algorithms import TRAINERS
 from pz_agents.evaluation.plan import default_env, find_run_policy
 from pz_agents.methods import method_name
 from pz_agents.models.files.folders import holds_model
 from pz_agents.policy_records.play import read_player_record, record_of_settings
 from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.policy_records.variant import describe_variant
 from pz_agents.sdk.loading import BUILT_IN, is_run
 from pz_bench.cell.contents import full_path
 from pz_envs.errors import ConfigError
@@ -26,9 +27,7 @@ def run_values(name: str, *, as_run: bool = False) -> dict[str, Any]:
     if not is_run(name) or (settings := read_run_settings(name)) is None:
         return {}
     folder = full_path(name)
-    values = {"algorithm": folder, "run_method": short_name(method_name(settings))}
-    if settings.get("warm_start"):
-        values["run_method"] += " + warm start"
+    values = {"algorithm": folder, "run_method": describe_variant(settings).name}
     if settings["algorithm"] in TRAINERS:
         return values
     agent = find_run_policy(name, takes_own_agent=as_run).agent

@@ -68,6 +68,7 @@ from pz_bench.report.content.replication import replicate
 from pz_bench.report.content.short_names import shorten_rows
 from pz_bench.report.content.simulations import find_simulation_curves
 from pz_bench.report.content.standings import add_standings, describe_own_wording
+from pz_bench.report.content.variants import Variants
 from pz_bench.scores import Score, rounded
 from pz_bench.scores.comparisons import is_same_code
 from pz_bench.scores.instances import RowCells, find_env_row, share_mean
@@ -147,13 +148,14 @@ def build(
         for tasks, alike in group_cells(cells, tasks_of).items()
     }
     planned = _planned_columns(cells, waiting, column_of)
+    variants = Variants(cells)
     rows = []
     for label, line in sorted(lines.items()):
         first = next(iter(line.values()))[0]
         earlier = tasks_of(first)
         lacking = set() if earlier else planned[id(first)] - line.keys()
         not_chosen = tuple(column.name for column in every if column.name in lacking)
-        row = _row(label, line, environments, played[earlier], not_chosen)
+        row = _row(label, line, environments, played[earlier], not_chosen, variants)
         is_control = label in named_controls or pairs.is_control(first.spec.algorithm)
         row_scores = tuple(
             add_training_totals(score, line[score.environment], training or {})
@@ -399,6 +401,7 @@ def _row(
     environments: Sequence[Environment],
     played: Mapping[str, Mapping[str, str]],
     unselected: tuple[str, ...],
+    variants: Variants,
 ) -> Row:
     first = next(iter(line.values()))[0]
     spec = first.spec
@@ -453,6 +456,14 @@ def _row(
             (column.name, model)
             for column in columns
             if (model := model_name(line[column.name][0].spec._named_model))
+        ),
+        variants=tuple(
+            (column.name, name) for column in columns if (name := variants.name(line[column.name]))
+        ),
+        no_search=tuple(
+            (column.name, note)
+            for column in columns
+            if (note := variants.note_no_search(line[column.name]))
         ),
     )
     row = replace(row, families=tuple(_family_means(row, environments)))

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.errors import Failure
+from pz_agents.policy_records.variant import count_imagined_steps
 from pz_agents.rollout.doubts import count_flaws
 from pz_agents.rollout.failures import is_scored
 from pz_agents.training.verdict.measures import is_clipped
@@ -118,15 +119,9 @@ def record(
         "seconds": round(trajectory.seconds, 6),
         "steps": record_turns(trajectory.steps, decode, decode_prompt),
         "flaws": count_flaws(trajectory),
-        "imagined_steps": _count_imagined_steps(trajectory.steps),
+        "imagined_steps": count_imagined_steps(trajectory.steps),
     }
     return EpisodeRecord(**values)
-
-
-def _count_imagined_steps(steps: Iterable[Step]) -> int | None:
-    noted = (step.notes.get("imagined_steps") for step in steps if step.notes)
-    counts = [count for count in noted if isinstance(count, int)]  # a user's note may be anything
-    return sum(counts) if counts else None
 
 
 def record_turn(step: Step, decode: Callable[[Ids], str] | None) -> dict[str, Any]:

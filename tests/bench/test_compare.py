@@ -262,11 +262,11 @@ def test_method_selects_the_row_of_a_run(tmp_path):
         spec = CellSpec(algorithm=folder, run_method=method, env="pz/Countdown-v0")
         store.create_cell(tmp_path, spec, {"spec": spec.model_dump(mode="json")})
 
-    add("/runs/garden", "priorzero + warm start")
-    assert find_side(tmp_path, "priorzero").label == "priorzero + warm start · garden"
+    add("/runs/garden", "priorzero + heads")
+    assert find_side(tmp_path, "priorzero").label == "priorzero + heads · garden"
     with pytest.raises(ConfigError, match="No row"):
         find_side(tmp_path, "prior")
-    add("/runs/maze", "priorzero + warm start")
+    add("/runs/maze", "priorzero + heads")
     with pytest.raises(ConfigError, match="several rows"):
         find_side(tmp_path, "priorzero")
 

@@ -163,9 +163,8 @@ def test_a_planner_shows_how_often_it_searched(play):
 
     board = report.build([*searching(LINE, 0.84), *searching(POINTS, 0.0), *play("grpo", 9)], "s")
     notes = {cell.note for row in headline(board).rows for cell in row}
-    assert notes == {"", "84 % searched", "0 % searched"}
-    assert "1 of 2 columns" in footnotes.legend(board, board.columns)
-    assert "(EZPoints): there its critic" in footnotes.legend(board, board.columns)
+    assert notes == {"", "84 % searched", "no search"}
+    assert "No search: the trained agent" in footnotes.legend(board, board.columns)
     assert "mini" not in headline(board).headers[1].text  # the planner has no model
 
 

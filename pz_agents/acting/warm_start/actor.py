@@ -123,7 +123,7 @@ class WarmActor(BaseActor):
         probs = self._prior.predict(state)
         played = int(rng.choice(np.flatnonzero(probs == probs.max())))
         notes = describe_parts(state, ActionScores(), {WARM_START_NOTE: probs}, [played])
-        notes["no_search"] = "the warm start plays alone"
+        notes |= {"no_search": "the warm start plays alone", "imagined_steps": 0}
         return Choice(self._texts.intern(state.commands[played]), _NO_TARGET, 0.0, notes=notes)
 
 

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.migrate import upgrade_verdict
-from pz_agents.policy_records.runs import find_run_folder
+from pz_agents.policy_records.runs import find_run_folder, read_run_settings
+from pz_agents.policy_records.variant import Variant, describe_variant
 from pz_agents.training._run_files import read_versioned_json
 from pz_agents.training.verdict.measures import (
     Columns,
@@ -189,6 +190,7 @@ class Verdict:
             "before" and "after" training. In these comparisons, ``before`` is the model alone and
             ``after`` is the whole agent.
         warm_start: likewise for the trained warm start alone, in a run that has one.
+        variant: what ran, and whether the trained agent searches.
     """
 
     step: int
@@ -196,6 +198,7 @@ class Verdict:
     notes: tuple[str, ...] = ()
     model_alone: Mapping[str, tuple[Comparison, ...]] = field(default_factory=dict)
     warm_start: tuple[Comparison, ...] = ()
+    variant: Variant | None = None
 
     @property
     def learned(self) -> bool:
@@ -245,6 +248,9 @@ class Verdict:
                 for alone in self.warm_start
                 if alone.env == comparison.env
             ]
+        if self.variant is not None:
+            no_search = " The trained agent does not search." * (self.variant.searches is False)
+            lines.append(f"  Method: {self.variant.name}.{no_search}")
         return "\n".join((*lines, *(f"  {note}" for note in self.notes)))
 
 
@@ -266,7 +272,7 @@ def read_verdict(run: str | Path) -> Verdict | None:
     Raises:
         DataError: its ``verdict.json`` cannot be read.
     """
-    return build_verdict(read_stored_verdict(Path(run)))
+    return build_verdict(read_stored_verdict(Path(run)), read_run_settings(run))
 
 
 def read_stored_verdict(run: Path) -> dict[str, Any]:
@@ -284,8 +290,13 @@ def count_verdict_episodes(run: str) -> int:
     return int(read_stored_verdict(find_run_folder(run)).get("episodes", 0))
 
 
-def build_verdict(stored: Mapping[str, Any]) -> Verdict | None:
-    """Return the verdict of what a run's ``verdict.json`` holds; None before it has ended."""
+def build_verdict(
+    stored: Mapping[str, Any], settings: Mapping[str, Any] | None = None
+) -> Verdict | None:
+    """Return the verdict of what a run's ``verdict.json`` holds; None before it has ended.
+
+    With the run's ``settings``, it says what ran.
+    """
     if not stored.get("after"):
         return None
 
@@ -319,7 +330,10 @@ def build_verdict(stored: Mapping[str, Any]) -> Verdict | None:
         compare_with("warm_start", env, {}, {}) for env in stored.get("warm_start", ())
     )
     notes = tuple(stored.get("notes", ()))
-    return Verdict(stored["step"], comparisons, notes, model_alone, warm_start)
+    variant = None
+    if settings:
+        variant = describe_variant(settings, imagined_steps=stored.get("imagined_steps"))
+    return Verdict(stored["step"], comparisons, notes, model_alone, warm_start, variant)
 
 
 def _find_columns(by_env: Mapping[str, Columns], env: str) -> Columns:

@@ -21,6 +21,7 @@ from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import AgentError, LimitReachedError
 from pz_agents.policy_records.trained_tasks import count_trained, episode_key
+from pz_agents.policy_records.variant import count_imagined_steps
 from pz_agents.rollout.activity import Activity
 from pz_agents.rollout.evaluate import evaluate
 from pz_agents.rollout.evaluation import Evaluation
@@ -198,12 +199,16 @@ class Judge:
             "step": step,
             "tasks": after.tasks,
             "trained_tasks": overlaps,
+            "imagined_steps": count_imagined_steps(
+                turn for episode in after.episodes for turn in episode.steps
+            ),
         }
-        verdict = build_verdict(self._stored | values)
+        settings = self._settings.resolved()
+        verdict = build_verdict(self._stored | values, settings)
         assert verdict is not None
         if expert := self._play_expert(verdict, after.figures):
             values["expert"] = expert
-            verdict = build_verdict(self._stored | values)
+            verdict = build_verdict(self._stored | values, settings)
             assert verdict is not None
         verdict = replace(verdict, notes=tuple(self._list_limits(verdict, after.episodes)))
         self._write(**values, notes=list(verdict.notes), text=str(verdict).splitlines())

@@ -138,6 +138,8 @@ class Row:
         ties: the labels of its rivals that have the same rank.
         trained_on: (environment, id of the environment that trained what played there).
         models: (environment, the language model that it began with there).
+        variants: (environment, what ran there), where that is more than the algorithm's name says.
+        no_search: (environment, the words at the score), where the trained agent does not search.
     """
 
     label: str
@@ -171,6 +173,8 @@ class Row:
     ties: tuple[str, ...] = ()
     trained_on: tuple[tuple[str, str], ...] = ()
     models: tuple[tuple[str, str], ...] = ()
+    variants: tuple[tuple[str, str], ...] = ()
+    no_search: tuple[tuple[str, str], ...] = ()
 
     @property
     def name(self) -> str:

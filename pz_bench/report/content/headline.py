@@ -150,7 +150,7 @@ def explain_search(board: Leaderboard, columns: Sequence[Environment]) -> Iterat
     shown = [score for column in columns for _, score in board.results(column)]
     if any(score.imagined_steps for score in shown):
         yield "Search steps: the world model's predictions in an episode."
-    if any(score.searched is not None and not score.imagined_steps for score in shown):
+    if any(score.searched and not score.imagined_steps for score in shown):
         yield "Searched: moves that the search chose."
     if any(score.improve is not None for score in shown):
         yield "Improve ratio: retries in training that beat their first attempt, for any reason."
@@ -324,6 +324,7 @@ def headline_cell(
     if score is None or not score.episodes:
         return cell
     notes = [cell.note, _few_seeds(board, row, [score]), NO_UPDATE * (column.name in row.no_update)]
+    notes = [*_list_variant_notes(row, column), *notes]
     if details:
         notes = [*_list_details(board, column, score), *notes]
     if score.reward is not None and _only_returns_differ(board, column, score):
@@ -336,12 +337,21 @@ def headline_cell(
     return replace(cell, note=", ".join(filter(None, notes)), link=episodes)
 
 
+def _list_variant_notes(row: Row, column: Environment) -> Iterator[str]:
+    """Yield what ran in a column, as far as the row's name would suggest something else."""
+    variant = dict(row.variants).get(column.name, "")
+    if variant not in row.name and row.name.startswith(row.algorithm):
+        yield variant.removeprefix(f"{row.algorithm} ")
+    if (no_search := dict(row.no_search).get(column.name, "")) not in row.name:
+        yield no_search
+
+
 def _list_details(board: Leaderboard, column: Environment, score: Score) -> Iterator[str]:
     if score.success_rate is not None and shows_success(board, column):
         yield f"{percent(score.success_rate)} % won"
     if score.imagined_steps:
         yield f"{score.imagined_steps:,.0f} search steps"
-    elif score.searched is not None:
+    elif score.searched:
         yield f"{100 * score.searched:.0f} % searched"
     if score.retries_per_loss is not None:
         yield f"{score.retries_per_loss:.2f} retries per loss"

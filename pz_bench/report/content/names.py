@@ -30,6 +30,7 @@ from pz_bench.cell.changes import is_before, task_set
 from pz_bench.cell.contents import locate, map_texts, texts_in
 from pz_bench.cell.places import map_paths
 from pz_bench.report.content.namesakes import tell_apart, with_folders
+from pz_bench.report.content.variants import Variants
 from pz_bench.scores.decoding import how_played
 from pz_bench.store import CellResult
 from pz_envs import catalog
@@ -234,7 +235,7 @@ def label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]
 def _label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
     """Return the rows that the matrix labels, then the others; no two have the same label."""
     given, choosing = group_cells(cells, _given_label), choosing_environments(cells)
-    named = _name_rows(given.pop("", []), choosing)
+    named = _name_rows(given.pop("", []), choosing, Variants(cells))
     labelled = {}
     for label, row in given.items():
         marked = label if "[choose" in label else label + _choose_mark(row, choosing)
@@ -248,7 +249,7 @@ def _given_label(cell: CellResult) -> str:
 
 
 def _name_rows(
-    cells: Sequence[CellResult], choosing: Container[str]
+    cells: Sequence[CellResult], choosing: Container[str], variants: Variants
 ) -> list[tuple[str, list[CellResult]]]:
     """Return rows by name; models that differ only by server get a mark."""
     players = group_cells(cells, lambda c: canonical([player_name(c), c.spec._named_model]))
@@ -260,7 +261,7 @@ def _name_rows(
     rows = [
         (scores.portable(label) + _choose_mark(row, choosing), key, row)
         for key in players
-        for label, row in _variants(players[key], names_presets=names_presets)
+        for label, row in _split_player(players[key], variants, names_presets=names_presets)
     ]
     counts = Counter(label for label, _, _ in rows)
     marks = {key: hashlib.blake2b(key.encode(), digest_size=2).hexdigest() for key in players}
@@ -315,6 +316,7 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     """Return the labels of the rows that ``name`` means.
 
     That is a label as the table or the matrix has it, else a player, whose file may have its path.
+    A variant goes by its name without the model, as in ``priorzero + heads``.
     An arm of an ablation also goes by its options, as in ``MINE (beta=0)``.
     An object of a script also goes by its bare name, and by ``notebook.py:NAME``.
     """
@@ -327,7 +329,7 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
         lambda cell: bool(name) and _given_label(cell) == name,
         lambda cell: player_name(cell) == name,
         lambda cell: cell.spec.method in list_spellings(name),
-        lambda cell: name in _earlier_labels(cell.spec),
+        lambda cell: name in _plain_labels(cell.spec),
         lambda cell: cell.spec.player == player and cell.spec.algorithm == locate(algorithm),
         lambda cell: cell.spec.player == name,
         lambda cell: cell.spec.player == player,
@@ -341,7 +343,8 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
         ),
     )
     found = (sorted(label for label, row in rows.items() if any(map(test, row))) for test in tests)
-    return next(filter(None, found), []) or _find_arms(rows, name)
+    without_model = sorted(label for label in rows if label.partition(" · ")[0] == name)
+    return next(filter(None, found), []) or without_model or _find_arms(rows, name)
 
 
 def _find_arms(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
@@ -363,12 +366,11 @@ def find_named_row(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[
     return [label for label in labels if not any(cell.row_label for cell in rows[label])] or labels
 
 
-def _earlier_labels(spec: CellSpec) -> set[str]:
-    """Return what a row was called while tables named the trainer and its presets."""
+def _plain_labels(spec: CellSpec) -> set[str]:
+    """Return a row's names by the algorithm, the model and the presets that were written."""
     model = model_name(spec._named_model)
     label = f"{spec.player} · {model}" if model else spec.player
-    with_presets = {f"{label} ({spec.train.get('preset')})"}
-    return with_presets if spec.method == spec.player else {label, *with_presets}
+    return {label, f"{label} ({spec.train.get('preset')})"}
 
 
 def preset_of(spec: CellSpec) -> str:
@@ -376,31 +378,35 @@ def preset_of(spec: CellSpec) -> str:
     return spec._other_presets
 
 
-def _variants(
-    cells: Sequence[CellResult], *, names_presets: bool
+def _split_player(
+    cells: Sequence[CellResult], variants: Variants, *, names_presets: bool
 ) -> Iterator[tuple[str, list[CellResult]]]:
     """Yield (label, cells) of one player and model; R3L helped by the expert stands apart."""
     spec = cells[0].spec
     model = with_folders(cells[0], model_name(spec._named_model) or "", spec._named_model)
     helped = {canonical(cell.spec.train) for cell in cells if _expert_reflects(cell)}
 
-    def name_of(cell: CellResult) -> str:
-        name = cell.spec.run_method or with_folders(cell, cell.spec.method, cell.spec.algorithm)
-        if cell.identity.get("spec", {}).get("train", {}).get("warm_start"):
-            name += " + warm start"
-        return f"{name} (expert reflector)" if canonical(cell.spec.train) in helped else name
+    def label_of(row: Sequence[CellResult]) -> str:
+        cell = row[0]
+        name = variants.name(row) or cell.spec.method
+        name = cell.spec.run_method or with_folders(cell, name, cell.spec.algorithm)
+        if canonical(cell.spec.train) in helped:
+            name += " (expert reflector)"
+        return f"{name} · {model}" if model else name
 
-    for name, group in group_cells(cells, name_of).items():
-        label = f"{name} · {model}" if model else name
+    def kind_of(cell: CellResult) -> str:
+        return canonical([cell.spec.method, canonical(cell.spec.train) in helped])
+
+    for group in group_cells(cells, kind_of).values():
         by_preset = (names_presets and spec.algorithm in TRAINERS) or "preset" in _differing(group)
         presets = group_cells(group, lambda cell: preset_of(cell.spec))
         for preset, alike in (presets if by_preset else {"": group}).items():
-            variants = _by_settings(alike)
-            for text, row in variants.items():
+            rows = _by_settings(alike)
+            for text, row in rows.items():
                 words = ", ".join(filter(None, (preset, text)))
-                if not words and len(variants) > 1:
+                if not words and len(rows) > 1:
                     words = "default settings"
-                yield f"{label} ({words})" if words else label, row
+                yield f"{label_of(row)} ({words})" if words else label_of(row), row
 
 
 def choosing_environments(cells: Sequence[CellResult]) -> set[str]:

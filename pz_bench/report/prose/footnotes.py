@@ -33,7 +33,6 @@ from pz_envs._version import version_key
 MANY_CUT = 0.05
 """Share of cut replies or episodes from which a table warns."""
 
-_HARDLY_SEARCHED = 0.03
 _MOST_ALIKE = 5
 _MOST_WARNINGS = 3
 
@@ -124,15 +123,6 @@ def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:
     return [row for part in board.parts for row in part.rows] or board.rows
 
 
-def _name_share(names: Sequence[str], total: int) -> str:
-    """Return how many of ``total`` columns are meant, with their names if they are few."""
-    share = f"{len(names)} of {total} columns"
-    if not 0 < len(names) <= 2 * MOST_NAMES:
-        return share
-    named = listed(names, "columns", len(names))
-    return named if len(names) == total else f"{share} ({named})"
-
-
 def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool = True) -> list[str]:
     """Return the legend's sentences on these columns, and on the ``details`` beside scores."""
     shown = [score for column in columns for _, score in board.results(column)]
@@ -141,10 +131,6 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     if board.in_points:
         trained_on = "A trained row is scored in the game that it was trained in."
     names = {column.name for column in columns}
-    searched = {s.environment for s in shown if s.searched is not None and not s.imagined_steps}
-    idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
-    idle_names = [board.short_names[column.name] for column in columns if column.name in idle]
-    idle_games = _name_share(idle_names, len(searched))
     remarks = (remark for remark in board.warnings if isinstance(remark, OtherDefaults))
     routes = [*dict.fromkeys(board.short_names[s.environment] for s in shown if s.learned_route)]
     route_games = listed(routes, "games") if routes else ""
@@ -174,8 +160,8 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
         ),
         *((text, details) for text in explain_search(board, columns)),
         (
-            f"The planner does not search in {idle_games}: there its critic chooses the commands.",
-            bool(idle),
+            "No search: the trained agent chooses its commands without its world model.",
+            any(name in names for row in board.rows for name, _ in row.no_search),
         ),
         (
             "Other code: the two rows were measured with different code or releases.",

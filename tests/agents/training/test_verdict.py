@@ -216,7 +216,7 @@ def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(
     assert evaluation.startswith("evaluation at step 5")
     assert lines[0].startswith("Verdict: it learned")
     assert [line.split()[0] for line in lines[1:]] == [
-        *("32", "before", "after", "random", "verdict:", "policy:")
+        *("32", "before", "after", "random", "Method:", "verdict:", "policy:")
     ]
 
 
