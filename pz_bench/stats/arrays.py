@@ -10,10 +10,19 @@ from numpy.typing import ArrayLike, NDArray
 LEVEL = 0.95
 RESAMPLES = 10_000
 
+_BLOCK_SIZE = 2**15
+"""Random numbers that are worked on at once, so that they stay in the CPU's cache."""
+
 Floats = NDArray[np.float64]
 
 Clusters = Sequence[Hashable] | None
 """A name for each instance; instances of one name share an origin. None: all are independent."""
+
+
+def split_resamples(resamples: int, size: int) -> list[int]:
+    """Return how many replicates of ``size`` random numbers each block has."""
+    rows = max(_BLOCK_SIZE // size, 1)
+    return [min(rows, resamples - start) for start in range(0, resamples, rows)]
 
 
 def stack(rows: Sequence[Mapping[int, float]]) -> Floats:

@@ -24,6 +24,7 @@ from pz_bench.stats.arrays import (
     Floats,
     as_matrix,
     cluster_deviations,
+    split_resamples,
     sum_clusters,
 )
 from pz_envs.seeding import generator
@@ -225,7 +226,12 @@ def sign_flip_p(differences: ArrayLike, resamples: int = RESAMPLES) -> float:
     observed = abs(values.sum()) - _TIE * max(1.0, float(np.abs(values).sum()))
     if len(values) <= _EXACT_FLIPS:
         return float(np.mean(np.abs(_all_signs(len(values)) @ values) >= observed))
-    hits = np.count_nonzero(np.abs(_random_signs(len(values), resamples) @ values) >= observed)
+    if observed <= 0:  # every sign vector is a hit
+        return 1.0
+    rng, hits = generator("sign flips", len(values), resamples), 0
+    for rows in split_resamples(resamples, len(values)):
+        signs = rng.choice([-1.0, 1.0], (rows, len(values)))
+        hits += int(np.count_nonzero(np.abs(signs @ values) >= observed))
     return float(1 + hits) / (1 + resamples)
 
 
@@ -272,8 +278,3 @@ def detectable_difference(found: Difference, level: float = LEVEL) -> float | No
 @functools.lru_cache(maxsize=8)
 def _all_signs(size: int) -> Floats:
     return np.array(list(itertools.product((1.0, -1.0), repeat=size)), dtype=np.float64)
-
-
-@functools.lru_cache(maxsize=2)
-def _random_signs(size: int, resamples: int) -> Floats:
-    return generator("sign flips", size, resamples).choice([-1.0, 1.0], (resamples, size))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -22,14 +22,15 @@ from pz_bench.stats.arrays import (
     Floats,
     as_matrix,
     cluster_deviations,
+    split_resamples,
     sum_clusters,
 )
 from pz_envs.seeding import generator
 
 Counts = NDArray[np.float32]
 
-_BLOCK_SIZE = 2**15
-"""Counts that are worked on at once, so that they stay in the CPU's cache."""
+_MOST_KEPT_INSTANCES = 600
+"""Draws take 40 kB an instance, so those of a larger set are made anew each time."""
 
 
 class Interval(NamedTuple):
@@ -96,11 +97,10 @@ def bootstrap_means(
     """
     values, known = as_matrix(values)
     sums = sum_clusters(np.where(known, values, 0.0), clusters)
-    seeds, instances = _draws(*sums.shape, stream, resamples)
-    total = _weighted(sums, seeds, instances)
     if known.all() and sums.shape == values.shape:
-        return total / values.size
-    weight = _weighted(sum_clusters(known.astype(np.float64), clusters), seeds, instances)
+        return _resample([sums], stream, resamples)[0] / values.size
+    counts = sum_clusters(known.astype(np.float64), clusters)
+    total, weight = _resample([sums, counts], stream, resamples)
     return np.divide(total, weight, out=np.full_like(total, np.nan), where=weight > 0)
 
 
@@ -178,29 +178,38 @@ def combined_interval(parts: Sequence[tuple[float, float, Interval]]) -> Interva
     return Interval(mean - math.sqrt(below), mean + math.sqrt(above))
 
 
-def _weighted(values: Floats, seeds: Counts, instances: Counts) -> Floats:
-    """Return [B] sums of values [S, I] weighted by draws of seeds [B, S] and instances [B, I]."""
-    by_seed = np.concatenate([block @ values.T for block in _split_blocks(instances)])
-    total: Floats = np.einsum("bs,bs->b", by_seed, seeds)
-    return total
+def _resample(matrices: Sequence[Floats], stream: str, resamples: int) -> list[Floats]:
+    """Return [B] sums of each [S, I] matrix, weighted by the same draws of seeds and instances."""
+    shape = matrices[0].shape
+    draw = _draw_once if shape[1] <= _MOST_KEPT_INSTANCES else _draw
+    seeds, blocks = draw(*shape, stream, resamples)
+    by_seed = np.concatenate(
+        [[block @ values.T for values in matrices] for block in blocks], axis=1
+    )
+    return [np.einsum("bs,bs->b", sums, seeds) for sums in by_seed]
+
+
+def _draw(
+    seeds: int, instances: int, stream: str, resamples: int
+) -> tuple[Counts, Iterable[Counts]]:
+    """Return how often each seed [B, S] is drawn, and each instance [B, I] in lazy blocks."""
+    rng = generator("bootstrap", stream, seeds, instances, resamples)
+    seed_counts = np.concatenate(list(_count_draws(rng, seeds, resamples)))
+    return seed_counts, _count_draws(rng, instances, resamples)
 
 
 # A leaderboard asks row by row for the same environments' draws: 64 hold those of a large suite.
 @functools.lru_cache(maxsize=64)
-def _draws(seeds: int, instances: int, stream: str, resamples: int) -> tuple[Counts, Counts]:
-    """Return how often each seed [B, S] and each instance [B, I] is drawn in each replicate."""
-    random = generator("bootstrap", stream, seeds, instances, resamples)
-    return _counts(random, seeds, resamples), _counts(random, instances, resamples)
+def _draw_once(
+    seeds: int, instances: int, stream: str, resamples: int
+) -> tuple[Counts, Iterable[Counts]]:
+    seed_counts, blocks = _draw(seeds, instances, stream, resamples)
+    return seed_counts, list(blocks)
 
 
-def _counts(random: np.random.Generator, size: int, resamples: int) -> Counts:
-    counts = np.empty((resamples, size), np.float32)
-    for block in _split_blocks(counts):
-        drawn = random.integers(0, size, block.shape) + np.arange(len(block))[:, None] * size
-        block[:] = np.bincount(drawn.ravel(), minlength=block.size).reshape(block.shape)
-    return counts
-
-
-def _split_blocks(counts: Counts) -> list[Counts]:
-    """Return views of [B, N] counts, each of a few replicates."""
-    return np.array_split(counts, 1 + counts.size // _BLOCK_SIZE)
+def _count_draws(rng: np.random.Generator, size: int, resamples: int) -> Iterator[Counts]:
+    """Yield [B, size] counts of draws with replacement, a few replicates at a time."""
+    for rows in split_resamples(resamples, size):
+        drawn = rng.integers(0, size, (rows, size)) + np.arange(rows)[:, None] * size
+        counts = np.bincount(drawn.ravel(), minlength=drawn.size)
+        yield counts.reshape(drawn.shape).astype(np.float32)
