@@ -16,15 +16,12 @@ from typing import Any
 import numpy as np
 
 from pz_agents._user_code import describe_error
-from pz_agents.acting.root_prior import GameKind, PriorInput
 from pz_agents.learner.memory import PromptTokens
 from pz_agents.llm_rl.stand_in import StandIn
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
 from pz_agents.models.openai import parse_spec
 from pz_agents.models.openai.context import Estimate
 from pz_agents.models.protocol import ChatModel, Completion
-from pz_agents.priorzero.prior import PRIORS
-from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.prompting.conversation import Conversation, find_template, for_family, write_reply
 from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec, canonical, training_settings
@@ -121,6 +118,9 @@ def _find_model(job: Job) -> str | None:
         return None
     settings = training_settings(spec) if spec.is_trained else None
     if language := getattr(settings, "language", None):
+        from pz_agents.priorzero.prior import PRIORS  # these import torch
+        from pz_agents.priorzero.settings import GuidedSettings
+
         is_known = isinstance(settings, GuidedSettings) and language.kind in PRIORS
     else:
         agent = (getattr(settings, "agent", "") or "zeroshot") if settings else spec.algorithm
@@ -158,6 +158,8 @@ def _measure_agent(spec: CellSpec, model: Any, game: ProbedGame) -> PromptSizes:
 
 
 def _measure_prior(spec: CellSpec, model: Any, game: ProbedGame) -> PromptSizes:
+    from pz_agents.acting.root_prior import GameKind, PriorInput  # it imports torch
+
     settings = training_settings(spec)
     prior, lengths = settings.prior(model), []
     steps = game.list_turns(spec.env, game.by_expert[0])
