@@ -177,6 +177,14 @@ def _end_with_parent(connection: socket.socket, parent: int, scratch: str) -> No
     os.killpg(0, signal.SIGKILL)
 
 
+def watch_parent(connection: socket.socket, parent: int, scratch: str = "") -> threading.Thread:
+    """Start the thread that ends this process's group with the process ``parent``."""
+    watched = (connection, parent, scratch)
+    watcher = threading.Thread(target=_end_with_parent, args=watched, daemon=True)
+    watcher.start()
+    return watcher
+
+
 def main(descriptor: str, parent: str, scratch: str, function: str) -> None:
     """Call a function as ``process.Child`` asks.
 
@@ -184,9 +192,7 @@ def main(descriptor: str, parent: str, scratch: str, function: str) -> None:
     """
     connection = socket.socket(fileno=int(descriptor))
     connection.set_inheritable(False)
-    watched = (connection, int(parent), scratch)
-    watcher = threading.Thread(target=_end_with_parent, args=watched, daemon=True)
-    watcher.start()
+    watcher = watch_parent(connection, int(parent), scratch)
     try:
         start = receive(connection)
         sys.argv[:] = [function]

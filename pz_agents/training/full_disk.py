@@ -19,12 +19,25 @@ _WORDS = (
 )
 
 
+class FullDiskError(InfraError):
+    """A write failed for want of room. Nothing else is wrong, so the work can go on later."""
+
+
+def describe_full_disk(folder: Path | str, cause: str = "") -> str:
+    """Return the sentence that says that a disk is full, and what to do."""
+    detail = f" ({cause})" if cause else ""
+    return (
+        f"the disk of {folder} is full or over its quota{detail}. Free some room, and the "
+        "same command goes on"
+    )
+
+
 @contextlib.contextmanager
-def explain_full_disk(folder: Path) -> Iterator[None]:
+def explain_full_disk(folder: Path | str) -> Iterator[None]:
     """Turn the failure of a write for want of room into an error that says so.
 
     Raises:
-        InfraError: the disk of ``folder`` is full.
+        FullDiskError: the disk of ``folder`` is full.
     """
     try:
         yield
@@ -36,7 +49,4 @@ def explain_full_disk(folder: Path) -> Iterator[None]:
         ):
             raise
         cause = str(error).partition("\n")[0][:200]
-        raise InfraError(
-            f"the disk of {folder} is full or over its quota ({cause}). Free some room, and the "
-            "same command goes on"
-        ) from error
+        raise FullDiskError(describe_full_disk(folder, cause)) from error

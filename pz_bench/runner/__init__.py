@@ -31,13 +31,15 @@ from typing import Protocol
 
 from pz_agents.learner.memory import Machine, size_text
 from pz_agents.runtime import LostError, Resources, Runtime
+from pz_agents.training.full_disk import describe_full_disk
 from pz_bench import store
 from pz_bench.runner.allowance import Allowance, api_models, revoke_allowance
-from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, TRAINED
+from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, NO_ROOM, TRAINED
 from pz_bench.runner.estimates import disk_use
 from pz_bench.runner.job import Job as Job
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
+from pz_bench.runner.lookup import read_cells
 from pz_bench.runner.metering import mark_fresh
 from pz_bench.runner.node import Node, Schedule
 from pz_bench.runner.planning import first_owed as first_owed
@@ -89,9 +91,9 @@ def _forget(runs: Path, job: Job) -> None:
         Locked: another process measures one of them; nothing was deleted.
     """
     folders = [
-        folder
-        for folder in (store.cell_folders(runs) if job.spec.trains else ())
-        if job.id in list_ancestors(store.read_cell(folder).identity)
+        store.cell_folder(runs, cell.id)
+        for cell in (read_cells(runs) if job.spec.trains else ())
+        if job.id in list_ancestors(cell.identity)
     ]
     with contextlib.ExitStack() as claims:
         for folder in folders:
@@ -468,6 +470,8 @@ class _Pool:
             child.job.losses += code == _LOST
             if child.job.losses >= _MAX_LOSSES and not child.ended_for:
                 child.ended_for = f"its actor or its node was lost {_MAX_LOSSES} times"
+            if code == NO_ROOM:
+                child.ended_for = describe_full_disk(self.runs)
             if child.ended_for is not None and code not in (DONE, FAILED):
                 child.job.state, child.job.reason = "owed", child.ended_for
                 self.view(self.board, child.job)

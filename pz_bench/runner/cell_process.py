@@ -4,7 +4,7 @@ It trains first where the algorithm is a trained one, then evaluates, appending 
 episode to the cell's log; what is there already is not measured again. Exit codes: 0 done, 1 failed
 for a reason that a second try would not change (recorded in ``cell.json``), 75 another process is
 writing this cell, 76 trained with ranks or engines and to be evaluated by a process with one GPU,
-130 interrupted; anything else is a crash.
+77 the disk is full, 130 interrupted; anything else is a crash.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from pz_agents.rollout.episode import MakeEnv, has_open_slots
 from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
+from pz_agents.training.full_disk import FullDiskError, explain_full_disk
 from pz_agents.training.metrics import read_metrics
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
@@ -75,7 +76,7 @@ if TYPE_CHECKING:
     from pz_agents.protocols import Agent
     from pz_agents.rollout.evaluation import Evaluation
 
-DONE, FAILED, LOCKED, TRAINED, INTERRUPTED = 0, 1, 75, 76, 130
+DONE, FAILED, LOCKED, TRAINED, NO_ROOM, INTERRUPTED = 0, 1, 75, 76, 77, 130
 
 _STEPS = "steps.json"
 _ALONE = {"engines": 1, "colocate_all": False}
@@ -478,14 +479,19 @@ def _summarize(lines: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
     return summary
 
 
-def _take_next_cell(connection: Any) -> tuple[str, bool]:
-    """Report a done cell, and return the next one's arguments of ``run``; its log takes over."""
-    connection.sendall(encode(DONE))
-    folder, stays = receive(connection)
+def redirect_output(folder: str) -> None:
+    """Send all that this process prints to the log of the cell in ``folder``."""
     with open(Path(folder, store.LOG), "ab") as log:
         for stream in (sys.stdout, sys.stderr):
             stream.flush()
             os.dup2(log.fileno(), stream.fileno())
+
+
+def _take_next_cell(connection: Any) -> tuple[str, bool]:
+    """Report a done cell, and return the next one's arguments of ``run``; its log takes over."""
+    connection.sendall(encode(DONE))
+    folder, stays = receive(connection)
+    redirect_output(folder)
     reset_warnings()
     gc.collect()  # the last cell's model
     if not gc.get_freeze_count():
@@ -503,9 +509,13 @@ def run(connection: object, folder: str, stays: bool = False) -> int:
     else:
         collect_rarely()
     try:
-        while (code := measure(Path(folder))) == DONE and stays and not has_open_slots():
-            folder, stays = _take_next_cell(connection)
+        with explain_full_disk(Path(folder).parent):
+            while (code := measure(Path(folder))) == DONE and stays and not has_open_slots():
+                folder, stays = _take_next_cell(connection)
         return code
+    except FullDiskError as error:
+        _logger.error("%s", error)
+        return NO_ROOM
     except KeyboardInterrupt:
         _logger.warning("interrupted")
         return INTERRUPTED

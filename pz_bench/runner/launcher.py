@@ -3,13 +3,15 @@
 Importing pz, and torch even more, takes longer than a small cell. So a process on the CPU that has
 finished a cell goes on with a pending one. Cells that run only pz's own code share their processes.
 Any other cell shares one only with further evaluations of its weights. A process is given one cell
-at a time, and none after a cell that failed or left an environment hanging.
+at a time, and none after a cell that failed or left an environment hanging. On Linux, cells that
+share no process are forked from one that has imported pz (``fork_server.py``).
 """
 
 from __future__ import annotations
 
 import contextlib
 import select
+import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -21,6 +23,7 @@ from pz_agents.pretraining._recipe import BUILT_IN
 from pz_bench import store
 from pz_bench.cell.contents import texts_in
 from pz_bench.runner.cell_process import DONE
+from pz_bench.runner.fork_server import ForkedProcess, start_server
 from pz_bench.runner.job import Job
 from pz_bench.runner.node import CUDA
 from pz_envs.errors import LostError
@@ -73,8 +76,10 @@ class Launcher:
     def __init__(self, jobs: Iterable[Job]) -> None:
         self._pending = Counter(_group_of(job) for job in jobs if job.state == "owed")
         self._idle: dict[str, list[tuple[Child, int]]] = defaultdict(list)
+        self._servers: list[Child] = []
+        self._forks = sys.platform == "linux"  # macOS's own libraries do not survive a fork
 
-    def __call__(self, folder: Path, job: Job) -> Child | _StayingProcess:
+    def __call__(self, folder: Path, job: Job) -> Child | _StayingProcess | ForkedProcess:
         """Return the process that measures ``job`` in ``folder``."""
         group = _group_of(job)
         self._pending[group] -= 1
@@ -86,8 +91,14 @@ class Launcher:
             except LostError:
                 child.kill()
                 child = None
+        if child is None and not stays and not job.need.gpus and self._forks:
+            return self._fork(folder, job)
         child = child or start_cell(folder, stays=stays, environment=visible_gpus(job))
         return _StayingProcess(child, partial(self._keep, group, cells + 1)) if stays else child
+
+    def _fork(self, folder: Path, job: Job) -> ForkedProcess:
+        server = self._servers.pop() if self._servers else start_server(folder)
+        return ForkedProcess(server, folder, visible_gpus(job), self._servers.append)
 
     def _keep(self, group: str, cells: int, child: Child) -> None:
         """Let ``child``, which has measured ``cells``, wait for one of ``group``, or end it."""
@@ -98,6 +109,8 @@ class Launcher:
 
     def end_idle(self) -> None:
         """End the processes that wait."""
+        while self._servers:
+            self._servers.pop().kill()
         while self._idle:
             for child, _ in self._idle.popitem()[1]:
                 child.kill()
