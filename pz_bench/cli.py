@@ -10,6 +10,7 @@ import atexit
 import contextlib
 import gc
 import itertools
+import shlex
 import signal
 import sys
 from collections.abc import Sequence
@@ -22,6 +23,7 @@ import typer
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
+from pz_agents.training.full_disk import explain_full_disk
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
 from pz_bench.commands.options import examples
@@ -145,6 +147,7 @@ def run(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
         seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, as_run=as_run,
     )  # fmt: skip
+    selection = selection.with_table_episodes(runs)
     chosen = selection.matrix
     out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
     with limit_concurrency(concurrency), LiveWriter(runs, chosen, out, console) as page:
@@ -211,6 +214,7 @@ def plan(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
         seeds=seeds, overrides=set_, suite=suite, prices=price, as_run=as_run,
     )  # fmt: skip
+    selection = selection.with_table_episodes(runs)
     print_plan(
         selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json, gpus=gpus,
         gpu_price=gpu_price, rehearse=rehearse, tokenizer=tokenizer,
@@ -277,6 +281,7 @@ def add(
     from pz_bench.commands.measuring import measure_selection
     from pz_bench.commands.planning import print_plan
     from pz_bench.matrix.published_table import keep_other_rows, open_table, swap_rows
+    from pz_bench.report.own_files import check_table_files
     from pz_bench.store.files import reuse_parsed_files
 
     context.with_resource(reuse_parsed_files())  # each step reads all published cells
@@ -290,6 +295,7 @@ def add(
         print_plan(row.selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json)
         return
     out, console = out or runs / options.OUT, open_console(err=as_json)
+    check_table_files(out, suite.name)
     if row.aside:
         swap_rows(runs, suite.name, row.label, row.aside)
         warn([f"the earlier `{row.label}` has other settings, and stays as `{row.aside}`"])
@@ -398,14 +404,45 @@ def report(
 
     names, out = _find_tables(runs, suite, out)
     problems, written = publish(runs, names, out, show=not as_json, check=check, details=details)
+    if check and suite is None and not problems:  # also the cells that are in no table
+        warn(problems := store.verify(runs))
     if as_json:
         print_json({"suites": names, "written": written, "problems": problems})
     if problems:
         raise typer.Exit(FAILED)
     if check and not as_json:
-        cells = len(store.cell_folders(runs))
+        cells = len(store.read_suite(runs, suite).cells if suite else store.cell_folders(runs))
         named = ", ".join(names)
         say(f"ok: {cells} cells and the tables of {named} are as they were written")
+
+
+@app.command(epilog=examples("remove my_agent --suite mine", "remove grpo -e Sokoban"))
+def remove(
+    row: Annotated[str, typer.Argument(help="A row's label, an agent, or a cell's id.")],
+    suite: options.SuiteOption = None,
+    env: Annotated[
+        str | None,
+        typer.Option("--env", "-e", metavar="COLUMN", help="Only this column, by heading or id."),
+    ] = None,
+    runs: options.RunsOption = options.RUNS,
+    out: options.OutOption = None,
+    as_json: options.JsonOption = False,
+) -> None:
+    """Take a row out of a table, and write the table again.
+
+    Its results stay in the store, so the command that added the row brings it back at no cost.
+    """
+    from pz_bench.commands.publishing import publish
+    from pz_bench.commands.removing import remove_row
+
+    names, out = _find_tables(runs, suite, out)
+    removed = remove_row(runs, names, row, env)
+    problems, written = publish(runs, [removed.suite], out, show=not as_json)
+    if as_json:
+        print_json(removed._asdict() | {"written": written, "problems": problems})
+    else:
+        say(f"removed from {removed.suite}: {removed.row}. Its results stay in {runs}")
+    raise typer.Exit(FAILED if problems else OK)
 
 
 @app.command(epilog=examples("regrade --suite my-questions"))
@@ -463,12 +500,14 @@ def pack(
 
     The tables can be rebuilt from it. Weights and logs are left out. `merge` reads it.
     """
+    from pz_bench.store.pack import is_pack
     from pz_bench.store.pack import pack as pack_store
     from pz_envs.errors import ConfigError
-    from pz_envs.files import write_atomic
+    from pz_envs.files import check_output, write_atomic
 
     if not archive.name.endswith(".tar.xz") or archive.is_dir():
         raise ConfigError(f"{archive}: expected the file to write, such as results.tar.xz")
+    check_output(archive, is_pack)
     content = pack_store(runs, [suite] if suite else [], None if all_ else transcripts)
     write_atomic(archive, content)
     if as_json:
@@ -503,7 +542,8 @@ def merge(
         for cell in cells.conflicts:
             say(
                 f"{runs / cell} and {folder / cell} differ; ours was kept. "
-                f"To take theirs: rm -r {runs / cell}, then merge again",
+                "To take theirs, delete ours and merge again: "
+                + shlex.join(["rm", "-r", str(runs / cell)]),
                 err=True,
             )
     raise typer.Exit(FAILED if any(cells.conflicts for cells in merged.values()) else OK)
@@ -595,7 +635,7 @@ def init_agent(
         return
     for file in files:
         say(f"written: {file}")
-    say(f"next: cd {files[0].parent} && pytest")
+    say(f"next: {shlex.join(['cd', str(files[0].parent)])} && pytest")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -613,7 +653,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     before = signal.signal(signal.SIGTERM, terminate)
     try:
-        app(args=name_the_matrix(words), prog_name="pz-bench")
+        with explain_full_disk("the results"):
+            app(args=name_the_matrix(words), prog_name="pz-bench")
     except SystemExit as end:
         if end.code == INTERRUPTED:
             say("interrupted; the same command goes on from here", err=True)

@@ -19,6 +19,7 @@ from rich.console import Console
 from pz_agents.algorithms import ALGORITHMS, Algorithm
 from pz_agents.models.throttle import limit_concurrency
 from pz_agents.sdk.object_names import name_of
+from pz_agents.training.full_disk import explain_full_disk
 from pz_bench import report, store
 from pz_bench.cell import code_version
 from pz_bench.commands import compare as comparing
@@ -205,11 +206,12 @@ def run(
         data=None, episodes=None, models=names(models), seeds=None, overrides=names(overrides),
         suite=suite, prices=None,
     )  # fmt: skip
+    selection = selection.with_table_episodes(store_folder)
     console = Console(force_jupyter=False, force_terminal=False, quiet=not progress)
     name = selection.matrix.name
     folder = Path(out).expanduser() if out else default_out(store_folder, name)
     writer = LiveWriter(store_folder, selection.matrix, folder, console)
-    with limit_concurrency(concurrency), writer as page:
+    with explain_full_disk(store_folder), limit_concurrency(concurrency), writer as page:
         cells = measure_selection(
             selection, store_folder, console, warn, workers=jobs, retry_failed=retry_failed,
             fresh=names(fresh), page=page,
@@ -228,10 +230,10 @@ def load(suite: str, runs: str | os.PathLike[str] = "runs") -> Results:
 
     Raises:
         ConfigError: the store has no such suite.
-        DataError: a file of the store is damaged.
+        DataError: a file of the suite is damaged.
     """
     folder = Path(runs).expanduser().absolute()
-    if problems := store.verify(folder):
+    if problems := store.verify_suite(folder, suite):
         raise DataError("\n".join(problems))
     return Results(report.load(folder, suite), folder)
 

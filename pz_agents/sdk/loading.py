@@ -27,6 +27,7 @@ from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.sdk.arguments import PLAY_SETTINGS, convert_arguments, list_parameters
 from pz_agents.sdk.calling import CallableAgent
+from pz_agents.sdk.folder_files import check_files
 from pz_agents.sdk.learning import list_missing_methods
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
@@ -156,6 +157,8 @@ def construct_agent(
     """Return the agent of ``load_agent``, without a memory that was stored with ``model``."""
     target = load_object(spec)
     arguments = dict(kwargs or {})
+    if "files" in arguments and not (_is_factory(target) and "files" in list_parameters(target)):
+        check_files(arguments.pop("files"))  # it only tells a table which files to watch
     if _is_factory(target):
         agent = _construct(spec, target, model, arguments)
     elif arguments:

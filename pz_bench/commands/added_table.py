@@ -57,7 +57,7 @@ def write_table(
             show_tests(written.lines)
             return written
         show_wait("testing the row")
-        if problems := store.verify(runs):
+        if problems := store.verify_suite(runs, suite):
             return Written(problems=problems)
         results = store.load_suite(runs, suite)
         lines = adding.compare_row(results, row)
@@ -66,7 +66,7 @@ def write_table(
         show_wait("writing the table and its plots")
         with reuse_drawings(plots, version):
             board = report.build_suite(runs, suite, results)
-            paths = report.write(board, out)
+            paths = report.write(board, out, all_formats=False)
         if lines:
             paths.append(adding.write_tests(out, suite, lines))
         files = list(map(str, paths))

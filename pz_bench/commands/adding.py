@@ -28,7 +28,7 @@ from pz_bench.scores.eligibility import MAX_FAILURES, count_failures, is_open
 from pz_bench.texttable import Header, Table, label, share
 from pz_envs._fetching import fetch_if_free
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.files import write_atomic
+from pz_envs.files import check_output, write_atomic
 
 _MAX_STEM = 60
 _PLAYER_KEYS = ("agent_kwargs", "train", "sft", "max_tokens", "limits")
@@ -136,7 +136,7 @@ def choose_row(
     if not chosen:
         raise ConfigError(
             "the table has this row already. To measure it anew: "
-            f"pz-bench run --matrix {suite.name} -a {agent}"
+            + shlex.join(["pz-bench", "run", "--matrix", suite.name, "-a", agent])
         )
     listed = store.read_suite(runs, suite.name).cells
 
@@ -271,5 +271,6 @@ def write_tests(out: Path, suite: str, lines: Sequence[compare.Line]) -> Path:
         f"Your row is {escape(name)}. Scores are in percent, and differences are paired by task. "
         f"p is corrected by Holm's method over all {len(lines)} lines."
     )
+    check_output(path, lambda path: path.read_bytes().startswith(b"# Paired tests\n\nYour row"))
     write_atomic(path, f"# Paired tests\n\n{note}\n\n{pipe_table(make_table(lines))}\n")
     return path

@@ -149,8 +149,10 @@ def view(
     from pz_bench.commands.notes import command
     from pz_bench.view import latest_cell, page
     from pz_envs.errors import ConfigError
-    from pz_envs.files import write_atomic
+    from pz_envs.files import check_output, write_atomic
 
+    for path in filter(None, (html, gif, None if inspect and inspect.is_dir() else inspect)):
+        check_output(path, viewing.is_view_file)
     names = episode or [latest_cell(runs, suite)]
     folders = [replay.find_run(runs, name) for name in names]
     if (agent or overrides) and not any(folders):

@@ -22,8 +22,8 @@ from pz_bench import report, store
 from pz_bench.commands.notes import command
 from pz_bench.commands.status import describe_phase, describe_time_left
 from pz_bench.matrix import Matrix
-from pz_bench.report._check import read_written
 from pz_bench.report.content.curves import read_training, running_curve
+from pz_bench.report.own_files import check_table_files
 from pz_bench.report.prose.left_out import Lack
 from pz_bench.report.render import live
 from pz_bench.runner import Board, Job
@@ -72,9 +72,13 @@ class LiveWriter(contextlib.AbstractContextManager["LiveWriter"]):
         matrix: what runs.
         out: the folder of the leaderboard.
         console: is told the page's path when it is first written.
+
+    Raises:
+        ConfigError: the table would replace a file of the user's.
     """
 
     def __init__(self, runs: Path, matrix: Matrix, out: Path, console: Console) -> None:
+        check_table_files(out, matrix.name)
         self._runs, self._matrix, self._console = runs, matrix, console
         self._path = out / f"{matrix.name}.html"
         self._page_pace, self._table_pace, self._time_left = _Pace(), _Pace(), TimeLeft()
@@ -109,8 +113,6 @@ class LiveWriter(contextlib.AbstractContextManager["LiveWriter"]):
     def _write(self, *, builds: bool, stopped: str = "") -> None:
         is_first, self._has_begun = not self._has_begun, True
         try:
-            if is_first:
-                read_written(self._path.with_suffix(".json"))  # refuses a later release's
             if builds:
                 self._build_table()
             with self._page_pace.work():

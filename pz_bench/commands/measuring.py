@@ -24,7 +24,7 @@ from pz_bench.matrix import Matrix
 from pz_bench.matrix.changes import has_unequal_copies, list_file_warnings
 from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
-from pz_bench.matrix.suites import update_suite
+from pz_bench.matrix.suites import drop_unstarted, find_suite, update_suite
 from pz_bench.runner.allowance import UNITS, Allowance
 from pz_bench.runner.downloads import fetch_hashed_weights, fetch_models, list_models, refuse_jobs
 from pz_bench.runner.job import Job
@@ -122,16 +122,21 @@ def measure_selection(
 def _list_in_suite(
     runs: Path, selection: Selection, cells: Sequence[Job], others: Sequence[CellSpec]
 ) -> Iterator[None]:
-    """List the cells in their suite. A renewed one that is not begun gets its old result back."""
+    """List the cells in their suite. A renewed one that is not begun gets its old result back.
+
+    A cell that only the command line names is taken out again if it could not start.
+    """
 
     def write(jobs: Sequence[Job]) -> None:
-        with hold_suite(runs, selection.matrix.name):
+        with hold_suite(runs, name):
             update_suite(
                 runs, selection.matrix, jobs, others, by_hand=selection.by_hand,
                 reference=selection.reference, absent=notes.describe_absent(selection.matrix),
                 is_published=selection.joins_published, included_keys=selection.included_keys,
             )  # fmt: skip
 
+    name = selection.matrix.name
+    before = find_suite(runs, name)
     write(cells)
     try:
         yield
@@ -142,6 +147,9 @@ def _list_in_suite(
         kept = {id(job): old for job, old in zip(left, stored, strict=True) if old.id != job.id}
         if kept:
             write([kept.get(id(job), job) for job in cells])
+        named = [job for job in cells if selection.by_hand or job.spec in selection.added]
+        with hold_suite(runs, name):
+            drop_unstarted(runs, name, named, before)
 
 
 def _join_views(*views: runner.View) -> runner.View:

@@ -22,23 +22,32 @@ def publish(
 ) -> tuple[list[str], list[str]]:
     """Write and print leaderboards, or only compare them with what is written.
 
+    A damaged file stops only the tables that need it.
+
     Returns:
         What is wrong, which is printed too, and the files that were written.
     """
-    problems = store.verify(runs)
+    problems: list[str] = []
     written: list[str] = []
-    if check and not problems:
-        problems = report.differences(runs, names, out)
-    elif not problems:
-        for name in names:
-            show_wait("writing the table and its plots")
-            with hold_suite(runs, name, read_only=True):
-                board = report.load(runs, name)
-                files = [str(path) for path in report.write(board, out)]
-            warn(report.list_missing_letters(board))
-            if show:
-                open_console().print(report.render_terminal(board, details=details))
-                say(f"open: {out / f'{name}.html'}")
-            written += files
+    for name in names:
+        if damages := store.verify_suite(runs, name):
+            problems += damages
+        elif check:
+            problems += report.differences(runs, [name], out)
+        else:
+            written += _write_table(runs, name, out, show=show, details=details)
+    problems = list(dict.fromkeys(problems))
     warn(problems)
     return problems, written
+
+
+def _write_table(runs: Path, name: str, out: Path, *, show: bool, details: bool) -> list[str]:
+    show_wait("writing the table and its plots")
+    with hold_suite(runs, name, read_only=True):
+        board = report.load(runs, name)
+        files = report.write(board, out)
+    warn(report.list_missing_letters(board))
+    if show and board.rows:
+        open_console().print(report.render_terminal(board, details=details))
+        say(f"open: {out / f'{name}.html'}")
+    return list(map(str, files))

@@ -21,6 +21,7 @@ from pz_bench.report.content.names import (
     model_name,
 )
 from pz_bench.report.content.namesakes import tell_apart
+from pz_bench.runner.lookup import read_cells
 from pz_bench.store import CellResult
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -64,7 +65,7 @@ def find_side(runs: Path, name: str, suite: str | None = None, *, by_method: boo
     if not begin or len(name) < _LEAST_LETTERS:
         # A cell whose place a suite has given to another, after an edit, is in no row.
         slots = {entry.spec.slot for entry in listed.values()}
-        cells = (labelled(store.read_cell(folders[cell_id])) for cell_id in ids)
+        cells = map(labelled, read_cells(runs, skipped=folders.keys() - set(ids)))
         current = [cell for cell in cells if cell.id in listed or cell.spec.slot not in slots]
         rows = dict(label_rows(tell_apart(current)))
     labels = find_named_row(rows, name)
@@ -73,6 +74,9 @@ def find_side(runs: Path, name: str, suite: str | None = None, *, by_method: boo
     if len(labels) > 1:
         raise ConfigError(f"`{name}` is several rows; name one: {'; '.join(labels)}")
     if labels:
+        for cell_id in listed.keys() & folders.keys():  # a row must not lose a damaged cell unseen
+            if any(listed[cell_id].spec.player == cell.spec.player for cell in rows[labels[0]]):
+                store.peek_status(runs, cell_id)
         results = [
             replace(cell, episodes=store.read_result(folders[cell.id]).episodes)
             for cell in rows[labels[0]]
@@ -81,6 +85,8 @@ def find_side(runs: Path, name: str, suite: str | None = None, *, by_method: boo
     if len(begin) > 1:
         raise ConfigError(f"{len(begin)} cells begin with `{name}`; give more of the id")
     if not begin:
+        for cell_id in ids:  # the name may be that of a damaged cell
+            store.read_cell(folders[cell_id])
         raise ConfigError(
             f"No row, player or cell `{name}`.{did_you_mean(name, [*rows, *ids])} "
             f"Rows: {'; '.join(sorted(rows))}; cells: pz-bench status"

@@ -7,6 +7,7 @@ and again only when there are more.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
 import os
@@ -34,6 +35,7 @@ from pz_bench.store.draws import find_draw
 from pz_bench.store.progress import RATE_LIMITED, phase_seconds_left
 from pz_bench.texttable import Fitted
 from pz_envs._formats import NewerFormatError
+from pz_envs._records.splits import warn_once
 from pz_envs._terminal import printable
 from pz_envs.errors import DataError
 
@@ -110,7 +112,7 @@ def list_cells(runs: Path, suite: str | None = None) -> list[Entry]:
 
     Raises:
         ConfigError: the store has no such suite.
-        DataError: a file of the store is broken.
+        DataError: a suite's file is broken.
     """
     names = store.suite_names(runs) if suite is None else (suite,)
     listed: dict[str, store.SuiteCell] = {}
@@ -121,11 +123,25 @@ def list_cells(runs: Path, suite: str | None = None) -> list[Entry]:
             suites.setdefault(cell.id, []).append(name)
     for name in sorted(os.listdir(runs)) if suite is None and runs.is_dir() else ():
         if name not in listed and (runs / name / store.CELL).exists():
-            listed[name] = store.SuiteCell(name, store.read_cell(runs / name).spec)
-    return [
-        Entry(cell, _state(runs, cell), suites.get(cell.id, ()), cell.id in suites)
-        for cell in listed.values()
-    ]
+            with _skip_damaged():
+                listed[name] = store.SuiteCell(name, store.read_cell(runs / name).spec)
+    entries = []
+    for cell in listed.values():
+        with _skip_damaged():
+            state = _state(runs, cell)
+            entries.append(Entry(cell, state, suites.get(cell.id, ()), cell.id in suites))
+    return entries
+
+
+@contextlib.contextmanager
+def _skip_damaged() -> Iterator[None]:
+    """Name a damaged cell in a warning, and go on with the others."""
+    try:
+        yield
+    except NewerFormatError:
+        raise
+    except DataError as error:
+        warn_once(str(error))
 
 
 def _state(runs: Path, cell: store.SuiteCell) -> str:

@@ -22,6 +22,14 @@ from pz_bench.store import CellResult
 from pz_bench.view.page import Group
 from pz_envs.errors import ConfigError
 
+_HEAD_BYTES = 2048
+_VIEW_FILE = re.compile(
+    rb"<!doctype html>.*<title>Episodes</title>\n<style>\n:root \{ --page"
+    rb"|GIF89a.*pz-bench"
+    rb'|\{"version": 2, "status": "\w+", "eval": \{"run_id": "[0-9a-f]{16}"',
+    re.DOTALL,
+)
+
 
 class Shown(NamedTuple):
     """What one argument means: a group for each environment, or one with a single episode."""
@@ -142,3 +150,9 @@ def render(
                 yield view.differences(group, others[group.column], full=full)
     if is_brief:
         yield Text("The episodes of both: --full", "dim")
+
+
+def is_view_file(path: Path) -> bool:
+    """Return whether ``view`` wrote this page, animation or log."""
+    with path.open("rb") as file:
+        return _VIEW_FILE.match(file.read(_HEAD_BYTES)) is not None

@@ -6,8 +6,9 @@ import fnmatch
 import json
 import os
 import re
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -35,11 +36,12 @@ from pz_bench.matrix.additions import add_cells
 from pz_bench.matrix.as_run import follow_runs
 from pz_bench.matrix.changes import explain_changes
 from pz_bench.matrix.expansion import _expand, _needed_environments, has_models
-from pz_bench.matrix.labels import Labels
+from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
+from pz_bench.matrix.schema import Adjust
 from pz_bench.matrix.sparing import is_of_training, spare_unselected
-from pz_bench.matrix.suites import find_suite
+from pz_bench.matrix.suites import find_suite, read_episode_counts
 from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
 from pz_bench.protocol.schema import Reference
 from pz_bench.store.own_files import describe_splits
@@ -68,6 +70,25 @@ class Selection:
     """The name of the built-in matrix, unless an override may change how it trains."""
     joins_published: bool = False
     """The cells are added to a published table."""
+    table_episodes: Mapping[str, int] = field(default_factory=dict)
+    """The episodes that a cell outside the matrix plays, by ``tasks_of`` its column."""
+
+    def with_table_episodes(self, runs: Path) -> Selection:
+        """Return the selection in which new rows play as many episodes as their table's rows.
+
+        A count that the user gave, on the command line or in a matrix, stays.
+        """
+        keys = (text.partition("=")[0].strip().rpartition(".")[2] for text in self.overrides)
+        if "episodes" in keys or not (self.by_hand or self.has_names):
+            return self
+        counts = read_episode_counts(runs, self.matrix.name)
+        if not self.by_hand:
+            return replace(self, table_episodes=counts)
+        by_env = {spec.env: counts.get(tasks_of(spec)) for spec in self.cells}
+        by_env.pop(QUESTIONS_ENV, None)  # each question is played once
+        adjust = (Adjust(env=env, episodes=count) for env, count in by_env.items() if count)
+        matrix = self.matrix.model_copy(update={"adjust": (*self.matrix.adjust, *adjust)})
+        return replace(self, matrix=matrix)
 
     @cached_property
     def cells(self) -> list[CellSpec]:
@@ -104,8 +125,15 @@ class Selection:
             return []
         names = (self.algorithms, self.environments)
         added = add_cells(self.matrix._drop_included(), self._own_cells, *names, self.overrides)
+        added = list(map(self._take_table_episodes, added))
         leaders = [spec for spec in self._own_cells if spec.as_run]
         return follow_runs([*leaders, *added])[len(leaders) :] if leaders else added
+
+    def _take_table_episodes(self, spec: CellSpec) -> CellSpec:
+        count = self.table_episodes.get(tasks_of(spec))
+        if count is None or spec.trained_on:
+            return spec
+        return spec.model_copy(update={"episodes": count})
 
     @cached_property
     def _env_patterns(self) -> list[str]:
@@ -199,7 +227,7 @@ def read_options(
     if matrix is not None and data:
         raise ConfigError(
             "--data goes with --agent, not with --matrix, e.g. "
-            f"pz-bench run -a zeroshot --model tiny --data {data[0]}"
+            f"pz-bench run -a zeroshot --model tiny {shlex.join(['--data', data[0]])}"
         )
     if matrix is not None:
         is_plain = all(text.startswith(("seeds=", "models=", "episodes=")) for text in changes)

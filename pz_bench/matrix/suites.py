@@ -8,10 +8,12 @@ from pathlib import Path
 
 from pz_agents.models.prices import price_of
 from pz_agents.models.transport import drop_transport
+from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.cell.changes import task_set
 from pz_bench.cell.contents import locate
+from pz_bench.cell.places import plain_slot
 from pz_bench.matrix import Matrix, label_cells
 from pz_bench.matrix.changes import mark_cells, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
@@ -26,6 +28,46 @@ from pz_bench.store.suites import rename_edition
 def find_suite(runs: Path, name: str) -> store.Suite | None:
     """Return the stored suite of this name, or None if there is none yet."""
     return store.read_suite(runs, name) if name in store.suite_names(runs) else None
+
+
+def read_episode_counts(runs: Path, name: str) -> dict[str, int]:
+    """Return the most episodes that a begun cell of a suite has, by ``tasks_of`` its column."""
+    suite = find_suite(runs, name)
+    counts: dict[str, int] = {}
+    for cell in suite.cells if suite else ():
+        if (store.cell_folder(runs, cell.id) / store.EPISODES).exists():
+            column = tasks_of(cell.spec)
+            counts[column] = max(counts.get(column, 0), cell.spec.episodes)
+    return counts
+
+
+def drop_unstarted(runs: Path, name: str, jobs: Sequence[Job], before: store.Suite | None) -> None:
+    """Take the ``jobs`` that could not start out of a suite, and restore what they replaced.
+
+    A cell that this machine cannot run stays if its player has other cells: the table then says
+    what the row lacks.
+    """
+    suite = store.read_suite(runs, name)
+    failed = {job.id for job in jobs if job.state == "failed" and not _has_begun(runs, job)}
+    playing = (cell for cell in suite.cells if cell.reason is None and cell.id not in failed)
+    players = {(cell.spec.player, cell.spec.model) for cell in playing}
+    not_run = (job for job in jobs if job.state == "not_run")
+    ids = failed | {job.id for job in not_run if (job.spec.player, job.spec.model) not in players}
+    if not ids:
+        return
+    kept = [cell for cell in suite.cells if cell.id not in ids]
+    slots = {plain_slot(job.spec) for job in jobs if job.id in ids}
+    slots -= {plain_slot(cell.spec) for cell in kept}
+    earlier = (cell for cell in before.cells if cell.id not in ids) if before else ()
+    restored = (cell for cell in earlier if plain_slot(cell.spec) in slots)
+    store.write_suite(runs, replace(suite, cells=(*kept, *restored)))
+
+
+def _has_begun(runs: Path, job: Job) -> bool:
+    """Return whether a cell has played an episode, or has trained."""
+    folder = store.cell_folder(runs, job.id)
+    has_checkpoint = checkpoint.last_step(folder / store.TRAIN) > 0
+    return bool(store.read_totals(folder).episodes or has_checkpoint or store.has_trained(folder))
 
 
 def update_suite(

@@ -6,7 +6,8 @@ no date, no folder of this machine, one order, numbers rounded once.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import shlex
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,12 +17,13 @@ from pz_bench.report.content import headline
 from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.content.curves import read_training
 from pz_bench.report.leaderboard import build
+from pz_bench.report.own_files import check_table_files
 from pz_bench.report.prose.lists import listed
 from pz_bench.report.render import episodes
 from pz_bench.report.render.data_files import as_csv, as_json
 from pz_bench.report.render.html import to_html
 from pz_bench.report.render.html import to_html_table as to_html_table
-from pz_bench.report.render.latex import missing_letters, to_latex
+from pz_bench.report.render.latex import list_figures, missing_letters, to_latex
 from pz_bench.report.render.markdown import to_markdown
 from pz_bench.report.render.terminal import render_terminal
 from pz_envs._terminal import printable
@@ -71,16 +73,25 @@ def build_suite(runs: Path, name: str, results: Sequence[store.CellResult]) -> L
     return replace(board, title=listed(headings, "environments"))
 
 
-def write(board: Leaderboard, folder: Path) -> list[Path]:
-    """Write every file of the leaderboard into ``folder`` and return their paths, in order.
+def write(board: Leaderboard, folder: Path, *, all_formats: bool = True) -> list[Path]:
+    """Write the files of the leaderboard into ``folder`` and return their paths, in order.
+
+    Without ``all_formats``, a plot gets a PNG or a PDF only if the LaTeX file shows it, or if the
+    folder has an earlier one.
 
     Raises:
-        DataError: the folder holds this suite's leaderboard from a later release.
+        ConfigError: the folder holds other files of these names.
+        DataError: it holds this suite's leaderboard from a later release.
     """
-    _check.read_written(folder / f"{board.suite}.json")
-    contents = files(board)
-    for name, content in contents.items():
-        write_atomic(folder / name, content)
+    in_latex = list_figures(board.suite).values()
+
+    def is_wanted(name: str) -> bool:
+        return all_formats or name.endswith(".svg") or name in in_latex or (folder / name).exists()
+
+    contents = files(board, is_wanted)
+    check_table_files(folder, board.suite, contents)
+    for name in sorted(contents, key=lambda name: not name.endswith(".json")):
+        write_atomic(folder / name, contents[name])
     return [folder / name for name in contents]
 
 
@@ -113,7 +124,8 @@ def differences(runs: Path, names: Sequence[str], out: Path) -> list[str]:
     """
     problems = []
     for suite in names:
-        again = f"Write it anew: pz-bench report --suite {suite} --runs {runs} --out {out}"
+        words = ["pz-bench", "report", "--suite", suite, "--runs", str(runs), "--out", str(out)]
+        again = f"Write it anew: {shlex.join(words)}"
         contents = files(load(runs, suite))
         required = {name for name in contents if _is_kept(name)}
         problems += [
@@ -128,11 +140,13 @@ def _is_kept(name: str) -> bool:
     return name.endswith((*_KEPT, *_MARKDOWN_PICTURES))
 
 
-def files(board: Leaderboard) -> dict[str, bytes]:
-    """Return file name -> bytes: Markdown, CSV, JSON, HTML, LaTeX, episodes and plots."""
+def files(
+    board: Leaderboard, is_wanted: Callable[[str], bool] = lambda name: True
+) -> dict[str, bytes]:
+    """Return file name -> bytes: Markdown, CSV, JSON, HTML, LaTeX, episodes and wanted plots."""
     from pz_bench.report import plots
 
-    drawn = plots.files(board)
+    drawn = plots.files(board, is_wanted)
     texts = {
         "md": to_markdown(board, [name for name in drawn if _is_kept(name)]),
         "csv": as_csv(board),

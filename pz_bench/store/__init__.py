@@ -59,6 +59,8 @@ from pz_bench.store.files import policy_folder as policy_folder
 from pz_bench.store.integrity import _refuse_newer_files as _refuse_newer_files
 from pz_bench.store.integrity import verify as verify
 from pz_bench.store.integrity import verify_cell as verify_cell
+from pz_bench.store.integrity import verify_cells as verify_cells
+from pz_bench.store.integrity import verify_suite as verify_suite
 from pz_bench.store.suites import Suite as Suite
 from pz_bench.store.suites import SuiteCell as SuiteCell
 from pz_bench.store.suites import load_suite as load_suite

@@ -32,6 +32,7 @@ from pz_bench.store.files import (
     PROGRESS,
     TRAIN,
     VERSIONED,
+    advise_deletion,
     cell_folder,
     cell_folders,
     parse_file,
@@ -242,9 +243,7 @@ def read_cell(folder: Path) -> CellResult:
     try:
         return parse_file(path, _parse_cell)
     except (OSError, ValueError, TypeError, KeyError, AttributeError, ConfigError) as error:
-        raise DataError(
-            f"{path} cannot be read ({error}). To measure it again: rm -r {folder}"
-        ) from None
+        raise DataError(f"{path} cannot be read ({error}). {advise_deletion(folder)}") from None
 
 
 def _parse_cell(path: Path, data: bytes) -> CellResult:

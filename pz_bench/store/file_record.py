@@ -12,6 +12,7 @@ import glob
 import json
 import os
 import re
+import shlex
 import tempfile
 import time
 from collections.abc import Collection, Iterable
@@ -57,6 +58,11 @@ _STAMP = re.compile(r"[0-9a-f-]{8,}|\d+")
 _NOT_FOR_LIBRARIES = (".py", ".sh", ".md", ".toml", ".yaml", ".yml", ".png", ".svg", ".pdf")
 """If a library reads one of these, it does so through Python, which the journal sees."""
 
+_NOTES = re.compile(
+    r"(notes?|todo|readme|requirements)\b[^.]*(\.txt)?|.*\.(rst|tex|bib|html)", re.I
+)
+"""Texts for people. Any other ``.txt`` may be the vocabulary of a compiled tokenizer."""
+
 _COMPILED_FORMATS = ("*.safetensors", "*.faiss", "*.onnx", "*.gguf", "tokenizer.json")
 _FOLDER_HEADS = ("config.json", "adapter_config.json", "tokenizer_config.json", "index.pkl")
 """Python reads these in the folder of a model or an index, and compiled code the formats above."""
@@ -81,6 +87,8 @@ class _Process(pydantic.BaseModel, frozen=True):
     """The files and folders that the arguments of the user's code name."""
     binaries: dict[str, str] = {}
     """The hashes of named binary files at the start; compiled code may write them unseen."""
+    lists_files: bool = False
+    """The option ``files`` says what programs and compiled code read, in place of whole folders."""
 
 
 class FileRecord(pydantic.BaseModel):
@@ -128,6 +136,7 @@ def start_recording(folder: Path, spec: CellSpec) -> None:
         entry_files=entry_files,
         arguments=arguments,
         binaries=binaries,
+        lists_files="files" in spec.agent_kwargs,
     )
     _write(folder, record)
 
@@ -222,7 +231,8 @@ def _read(folder: Path) -> FileRecord | None:
     except (OSError, ValueError, TypeError, KeyError) as error:
         reason = str(error).partition("\n")[0]
         raise DataError(
-            f"{path} cannot be read ({reason}). To keep the cell without its record: rm {path}"
+            f"{path} cannot be read ({reason}). To keep the cell without its record: "
+            + shlex.join(["rm", str(path)])
         ) from None
     return record
 
@@ -293,12 +303,18 @@ def _infer_accesses(accesses: list[Access], named: set[str], process: _Process) 
 
 def _list_nearby(process: _Process, *, is_program: bool) -> set[str]:
     """Return the files in the code's folders and the working folder, less those just written."""
+    if process.lists_files:
+        return set()
     # A stored object's folder has only its pickle, whose bytes differ each time that it is stored.
     entries = (file for file in process.entry_files if not is_stored_object(f"{file}:_"))
     folders = [Path(file).parent for file in entries]
     files = list_folder_files([*folders, Path(process.anchors[WORKING_FOLDER])])
-    paths = (str(file) for file in files if is_program or file.suffix not in _NOT_FOR_LIBRARIES)
+    paths = (str(file) for file in files if is_program or _may_be_read_by_library(file))
     return {path for path in paths if not _is_newer(path, process)}
+
+
+def _may_be_read_by_library(file: Path) -> bool:
+    return file.suffix not in _NOT_FOR_LIBRARIES and not _NOTES.fullmatch(file.name)
 
 
 def _drop_logs(paths: Iterable[str], logs: Iterable[str]) -> set[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import json
+import shlex
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -39,6 +40,11 @@ def cell_folder(runs: Path, identifier: str) -> Path:
 def cell_folders(runs: Path) -> list[Path]:
     """Return the folder of every cell in the store, in order of id."""
     return sorted(path.parent for path in runs.glob(f"[!.]*/{CELL}"))  # `merge` hides its copies
+
+
+def advise_deletion(folder: Path) -> str:
+    """Return the end of a message on a damaged cell: a command that deletes only that cell."""
+    return f"To measure the cell again: {shlex.join(['rm', '-r', str(folder)])}"
 
 
 def policy_folder(folder: Path, *, best: bool = False) -> Path:
@@ -119,18 +125,20 @@ def parse_lines(
     Raises:
         DataError: a line that is not the last is broken; the message names file and line.
     """
-    data = path.read_bytes() if path.exists() else b""
-    lines = data.split(b"\n")[:-1]
-    for number, line in enumerate(lines, start=1):
-        try:
-            parsed = parse(line)
-        except NewerFormatError as error:
-            raise NewerFormatError(f"{path}, line {number}: {error}") from None
-        except (ValueError, DataError) as error:
-            if number == len(lines) and data.endswith(b"\n"):
+    if not path.exists():
+        return
+    with path.open("rb") as file:
+        for number, line in enumerate(file, start=1):
+            if not line.endswith(b"\n"):
                 return
-            raise DataError(
-                f"{path}: line {number} is broken ({error}). "
-                f"To measure the cell again: rm -r {cell}"
-            ) from None
-        yield parsed, len(line) + 1
+            try:
+                parsed = parse(line[:-1])
+            except NewerFormatError as error:
+                raise NewerFormatError(f"{path}, line {number}: {error}") from None
+            except (ValueError, DataError) as error:
+                if not file.read(1):
+                    return
+                raise DataError(
+                    f"{path}: line {number} is broken ({error}). {advise_deletion(cell)}"
+                ) from None
+            yield parsed, len(line)

@@ -8,7 +8,7 @@ import hashlib
 import json
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from pz_bench.cell import canonical, cell_id
@@ -21,6 +21,8 @@ from pz_bench.store.file_record import read_record
 from pz_bench.store.files import (
     CELL,
     EPISODES,
+    advise_deletion,
+    cell_folder,
     cell_folders,
     parse_versioned,
 )
@@ -38,10 +40,30 @@ _OTHER_VERSION = re.compile(rf'"{FORMAT_KEY}":\s*(?!{FORMAT_VERSION}\b)(\d+)'.en
 
 def verify(runs: Path) -> list[str]:
     """Return what is wrong with the store's files, each problem naming its file."""
-    checks: list[Callable[[], object]] = [
-        *(functools.partial(_verify_unless_claimed, folder) for folder in cell_folders(runs)),
-        *(functools.partial(read_suite, runs, name) for name in suite_names(runs)),
-    ]
+    suites = (functools.partial(read_suite, runs, name) for name in suite_names(runs))
+    return verify_cells(cell_folders(runs)) + _list_problems(suites)
+
+
+def verify_suite(runs: Path, name: str) -> list[str]:
+    """Return what is wrong with the files of one suite and of its cells.
+
+    Raises:
+        ConfigError: the store has no such suite.
+    """
+    try:
+        ids = dict.fromkeys(cell.id for cell in read_suite(runs, name).cells)
+    except DataError as error:
+        return [str(error)]
+    return verify_cells(cell_folder(runs, identifier) for identifier in ids)
+
+
+def verify_cells(folders: Iterable[Path]) -> list[str]:
+    """Return what is wrong with those of these cells that have been begun."""
+    begun = (folder for folder in folders if os.path.lexists(folder / CELL))
+    return _list_problems(functools.partial(_verify_unless_claimed, folder) for folder in begun)
+
+
+def _list_problems(checks: Iterable[Callable[[], object]]) -> list[str]:
     problems = []
     for check in checks:
         try:
@@ -80,7 +102,7 @@ def verify_cell(folder: Path) -> CellResult:
     """Return a cell with its episodes; raises DataError if its files are not as written."""
     cell = read_result(folder)
     read_record(folder, with_journal=False)
-    again = f"To measure the cell again: rm -r {folder}"
+    again = advise_deletion(folder)
     if not _has_own_id(cell, folder):
         raise DataError(
             f"{folder / CELL} was changed: its id is not the hash of its identity. {again}"

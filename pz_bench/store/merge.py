@@ -13,6 +13,7 @@ keeps it from whichever store has it.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import tempfile
 import uuid
@@ -48,7 +49,7 @@ def merge(runs: Path, other: Path) -> Merged:
 
     Raises:
         ConfigError: ``other`` is no store, or is ``runs`` itself.
-        DataError: a file of either store is broken; nothing was copied then.
+        DataError: a file of ``other``, or ours of that name, is broken; nothing was copied.
         Locked: a cell to be replaced is being written.
     """
     if not other.is_file():
@@ -58,7 +59,10 @@ def merge(runs: Path, other: Path) -> Merged:
         try:
             return _merge_folder(runs, Path(scratch), other)
         except DataError as error:
-            raise type(error)(str(error).replace(scratch, str(other))) from None
+            # The advice to delete a file means the unpacked copy.
+            advice = rf" To [^.:]*: rm (-r )?'?{re.escape(scratch)}.*"
+            message = re.sub(advice, "", str(error)).replace(scratch, str(other))
+            raise type(error)(message) from None
 
 
 def _merge_folder(runs: Path, other: Path, name: Path) -> Merged:
@@ -69,9 +73,12 @@ def _merge_folder(runs: Path, other: Path, name: Path) -> Merged:
         raise ConfigError(f"{other} is this store; merge needs another folder of runs")
     for folder in (other, runs):
         store._refuse_newer_files(folder)
-    problems = store.verify(other) + store.verify(runs)
+    ours = (store.cell_folder(runs, source.name) for source in store.cell_folders(other))
+    problems = store.verify(other) + store.verify_cells(ours)
+    for suite in set(store.suite_names(other)).intersection(store.suite_names(runs)):
+        store.read_suite(runs, suite)  # raises before anything is copied
     if problems:
-        raise DataError("; ".join(problems))
+        raise DataError("\n".join(problems))
     outcomes: dict[str, list[str]] = {}
     for source in store.cell_folders(other):
         outcome = _merge_cell(source, store.cell_folder(runs, source.name))

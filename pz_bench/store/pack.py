@@ -8,6 +8,7 @@ The same store gives the same bytes.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import io
 import itertools
@@ -23,6 +24,7 @@ from dataclasses import replace
 from pathlib import Path, PurePath
 from typing import Any
 
+from pz_agents.training.full_disk import explain_full_disk
 from pz_bench import store
 from pz_bench.store.file_record import FILES, dump_record, read_record
 from pz_bench.store.files import VERSIONED
@@ -32,8 +34,15 @@ from pz_envs.errors import ConfigError, DataError
 TRANSCRIPTS = 4
 """Episodes of each row and column that keep their transcripts by default."""
 
+MAX_UNPACKED_BYTES = 8 << 30
+"""The most that an archive may unpack to."""
+
+_BLOCK_BYTES = 4096
+"""The room that even an empty file takes."""
+
 _CURVES = ("metrics.jsonl", "timings.jsonl", "spending.json")
 _ROLLOUTS = "rollouts.jsonl"
+_BROKEN = (tarfile.TarError, lzma.LZMAError, zlib.error, EOFError, OSError)
 # Cells play the same tasks, so a dictionary that spans many cells packs several times as tight.
 _FILTERS = [{"id": lzma.FILTER_LZMA2, "preset": 3, "dict_size": 64 << 20, "nice_len": 273}]
 _PATH_START = r"(?<![\w./\\~-])"
@@ -73,16 +82,32 @@ def compress(files: Iterable[tuple[str, bytes]]) -> bytes:
     return packed.getvalue()
 
 
+def is_pack(archive: Path) -> bool:
+    """Return whether ``pack`` wrote this file: it begins with a suite."""
+    with contextlib.suppress(*_BROKEN), tarfile.open(archive) as members:
+        first = members.next()
+        return first is not None and PurePath(first.name).match("suites/*.json")
+    return False
+
+
 def unpack(archive: Path, runs: Path) -> None:
     """Write the plain files of a packed store into the folder ``runs``.
 
     Raises:
-        DataError: it is no archive, is cut short, or names a file outside the store.
+        DataError: it is no archive, is cut short, is too large, or names a file outside the store.
+        FullDiskError: the disk of ``runs`` is full.
     """
-    root = runs.resolve()
+    root, size = runs.resolve(), 0
     try:
-        with tarfile.open(archive) as members:
+        with explain_full_disk(runs), tarfile.open(archive) as members:
             for member in members:
+                size += max(member.size, _BLOCK_BYTES)
+                if size > MAX_UNPACKED_BYTES:
+                    raise DataError(
+                        f"{archive} unpacks to {size / 2**30:.1f} GiB or more, and the limit is "
+                        f"{MAX_UNPACKED_BYTES >> 30} GiB. If you trust it, unpack it with tar, "
+                        "and merge that folder"
+                    )
                 content = members.extractfile(member) if member.isfile() else None
                 if content is None:
                     continue
@@ -92,7 +117,7 @@ def unpack(archive: Path, runs: Path) -> None:
                 target.parent.mkdir(parents=True, exist_ok=True)
                 with target.open("wb") as file:
                     shutil.copyfileobj(content, file)
-    except (tarfile.TarError, lzma.LZMAError, zlib.error, EOFError, OSError) as error:
+    except _BROKEN as error:
         reason = str(error).partition("\n")[0].rstrip(":")
         raise DataError(
             f"{archive} cannot be unpacked ({reason}). Expected: a file of `pz-bench pack`"

@@ -46,7 +46,15 @@ def to_gif(cells: Sequence[CellResult]) -> bytes:
 
 def _encode(frames: Sequence[Image.Image], durations: list[int]) -> bytes:
     file = io.BytesIO()
-    frames[0].save(file, "GIF", save_all=True, append_images=frames[1:], duration=durations, loop=0)
+    frames[0].save(
+        file,
+        "GIF",
+        save_all=True,
+        append_images=frames[1:],
+        duration=durations,
+        loop=0,
+        comment="pz-bench",
+    )
     return file.getvalue()
 
 

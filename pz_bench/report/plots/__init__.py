@@ -44,7 +44,7 @@ __all__ = [
     "profile_panel",
 ]
 
-_FORMATS = ("svg", "png", "pdf")
+_FORMATS = {"svg": canvas.svg, "png": canvas.png, "pdf": canvas.pdf}
 _MARKERS = "os^vP"
 _BAR_LINE = 0.24
 """Inches from one bar to the next."""
@@ -53,21 +53,24 @@ Group = Environment | str | None
 """What a panel of bars is of: an environment, a family's name, or the macro mean."""
 
 
-def files(board: Leaderboard) -> dict[str, bytes]:
-    """Return file name -> bytes of every plot, as SVG, PNG and PDF."""
-    contents, fonts = {}, canvas.fonts_of(board).families
+def files(
+    board: Leaderboard, is_wanted: Callable[[str], bool] = lambda name: True
+) -> dict[str, bytes]:
+    """Return file name -> bytes of every plot, as SVG, PNG and PDF, if that name is wanted."""
+    contents: dict[str, bytes] = {}
+    fonts = canvas.fonts_of(board).families
     with canvas.style(board.suite, fonts):
         for name, plot in _list_plots(board):
-            stem = f"{board.suite}-{name}"
-            saved = draw_once((stem, fonts, plot.content), partial(_save, plot), len(_FORMATS))
-            for suffix, content in zip(_FORMATS, saved, strict=True):
-                contents[f"{stem}.{suffix}"] = content
+            names = [f"{board.suite}-{name}.{suffix}" for suffix in _FORMATS]
+            names = list(filter(is_wanted, names))
+            saved = draw_once((names, fonts, plot.content), partial(_save, plot, names), len(names))
+            contents.update(zip(names, saved, strict=True))
     return contents
 
 
-def _save(plot: Plot) -> list[bytes]:
+def _save(plot: Plot, names: Sequence[str]) -> list[bytes]:
     figure = plot.draw()
-    return [canvas.svg(figure), canvas.png(figure), canvas.pdf(figure)]
+    return [_FORMATS[name.rpartition(".")[2]](figure) for name in names]
 
 
 def plotted_environments(board: Leaderboard) -> Sequence[Environment]:

@@ -127,14 +127,18 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
         "evaluations": f"Held-out curves. {footnotes.evaluations_caption(board)}",
         "training": f"Learning curves. {footnotes.curves_caption(board)}",
     }
-    for name, caption in captions.items():
-        plot = f"{board.suite}-{name}.pdf"
+    for name, plot in list_figures(board.suite).items():
         # TeX cannot name every file; the plot is beside the document all the same.
         if plot in pictures and re.fullmatch(r"[-\w.]+", plot, re.A):
-            parts.append(_figure(plot, caption))
+            parts.append(_figure(plot, captions[name]))
     for end in reversed(range(1 + _MOST_FLOATS, len(parts), _MOST_FLOATS)):
         parts.insert(end, r"\clearpage")
     return "\n\n".join([*parts, r"\pzend"]) + "\n"
+
+
+def list_figures(suite: str) -> dict[str, str]:
+    """Return the file of each plot that the document shows, if the table has that plot."""
+    return {name: f"{suite}-{name}.pdf" for name in ("evaluations", "training")}
 
 
 def _list_tables(board: Leaderboard) -> Iterator[str]:

@@ -1,0 +1,37 @@
+"""Keeps a table from replacing a user's files of the same names.
+
+A table's JSON file is written first, and marks the files beside it as that table's. Before there is
+one, only the live page is pz's.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from pz_bench.report._check import read_written
+from pz_envs.files import check_output
+
+_SUFFIXES = ("json", "md", "csv", "html", "tex")
+_LIVE_PAGE = re.compile(rb"<!-- run [0-9a-f]{32} -->\n\Z")
+_CSV_HEAD = b"rank,label,"
+
+
+def check_table_files(folder: Path, suite: str, names: Iterable[str] = ()) -> None:
+    """Refuse a folder in which the table ``suite``, with the further files ``names``, has no room.
+
+    Raises:
+        ConfigError: one of these files is there, and no table wrote it.
+        NewerFormatError: a later release wrote the table.
+    """
+    has_table = {"rows", "comparisons"} <= (read_written(folder / f"{suite}.json") or {}).keys()
+
+    def is_own(path: Path) -> bool:
+        content = path.read_bytes()
+        if path.suffix == ".csv":
+            return content.startswith(_CSV_HEAD)
+        return has_table or _LIVE_PAGE.search(content) is not None
+
+    for name in dict.fromkeys([*(f"{suite}.{suffix}" for suffix in _SUFFIXES), *names]):
+        check_output(folder / name, is_own)
