@@ -17,6 +17,7 @@ import itertools
 import os
 import pickle
 import selectors
+import shlex
 import socket
 import time
 import weakref
@@ -451,7 +452,8 @@ class AsyncPool:
             made = shard.process.receive(_START_S)
         except LostError as error:
             raise InfraError(
-                f"{self.env} could not be made; try it in this process: pz-envs play {self.env}. "
+                f"{self.env} could not be made; try it in this process: "
+                f"`{shlex.join(['pz-envs', 'play', str(self.env)])}`. "
                 f"Its own process {error}"
             ) from error
         self._tasks = result_of(made, f"{self.env} cannot be made", EnvError)

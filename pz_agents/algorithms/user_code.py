@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -68,7 +69,8 @@ def load_user_algorithm(name: str) -> Algorithm:
     )
     advice = "Make one with GRPO._replace(credit=..., loss=...); see: pz-agents init algorithm"
     if callable(getattr(value, "act", None)):
-        problem, advice = f"{name} is an agent, not an Algorithm.", f"Train it: --agent {name}"
+        problem = f"{name} is an agent, not an Algorithm."
+        advice = f"Train it: --agent {shlex.quote(name)}"
     elif defined:
         advice = f"Its algorithms: {', '.join(defined)}"
     raise ConfigError(f"{problem} {advice}")

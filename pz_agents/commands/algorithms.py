@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import traceback
 import warnings
 from functools import partial
@@ -86,5 +87,6 @@ def init_algorithm(
     files = write_algorithm(name, parent)
     for file in files:
         say(f"written: {file}")
-    say(f"next: cd {files[0].parent} && pz-agents check {files[0].name}")
+    commands = (["cd", str(files[0].parent)], ["pz-agents", "check", files[0].name])
+    say(f"next: {' && '.join(map(shlex.join, commands))}")
     say("then: pz-bench run --matrix matrix.yaml")

@@ -6,6 +6,7 @@ Nothing here loads weights.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -85,7 +86,7 @@ def find_run_policy(folder: str, *, takes_own_agent: bool = False) -> Policy:
         return read_policy(complete_name(file), folder)
     raise ConfigError(
         f"{folder} was trained in the agent {agent}. Name that agent, with the run as its "
-        f"model: --agent {agent} --model {folder}"
+        f"model: {shlex.join(['--agent', agent, '--model', str(folder)])}"
     )
 
 

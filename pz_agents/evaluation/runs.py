@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -110,9 +111,10 @@ def _evaluate_model(
             settings = stack.enter_context(_open_settings(policy))
             rows = run_mixture(settings, "eval")
             if imitates(settings.algorithm) and not are_questions(rows):
+                file = min(policy.record.files)
                 raise ConfigError(
                     f"{policy.name} has imitated chats, which have no score. For their loss: "
-                    f"pz-agents eval --model {policy.name} --data {min(policy.record.files)}"
+                    + shlex.join(["pz-agents", "eval", "--model", policy.name, "--data", file])
                 )
             count = len(rows) if count == "all" else min(count, len(rows))
             how |= {
@@ -143,7 +145,8 @@ def _open_settings(policy: Policy) -> Iterator[Any]:
         if not find_own_code(name, str(folder)):
             raise ConfigError(
                 f"{policy.name} needs the code {name}, which is run only if it is a file outside "
-                f"the run's folder. For the score without it: pz-agents eval --model {policy.name}"
+                "the run's folder. For the score without it: "
+                + shlex.join(["pz-agents", "eval", "--model", policy.name])
             )
     home = find_working_folder(folder)
     if home is None or home.resolve().is_relative_to(folder.resolve()):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import shlex
 import statistics
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -92,7 +93,7 @@ def check_failures(episodes: Sequence[Trajectory]) -> Iterator[Problem]:
     if failed := [episode for episode in episodes if episode.status == "failed"]:
         yield Problem(
             f"{len(failed)} of {len(episodes)} episodes failed, first with: {failed[0].error}",
-            f"Check the game with `pz-envs check {failed[0].env_id}`, and the agent",
+            f"Check the game with `pz-envs check {shlex.quote(failed[0].env_id)}`, and the agent",
         )
 
 

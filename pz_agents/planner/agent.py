@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from functools import partial
 from pathlib import Path
 
@@ -50,7 +51,7 @@ class PlannerAgent(ActorAgent):
         if not isinstance(stored, PlannerSettings):
             raise ConfigError(
                 f"the run in {folder} is of {stored.algorithm}, not of the planner. To play it: "
-                f"pz-agents eval --model {folder}"
+                + shlex.join(["pz-agents", "eval", "--model", str(folder)])
             )
         if search is None and simulations is not None:
             search = "mcts"

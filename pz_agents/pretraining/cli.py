@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -97,6 +98,7 @@ def teach_prior(
     say = partial(print, flush=True)
     make_taught_prior(chosen, out, lessons or cache_dir() / "prior-lessons", say)
     print(
-        f"the prior is in {out}; use it with --model {out} --set language.kind=transcript "
+        f"the prior is in {out}; use it with --model {shlex.quote(str(out))} "
+        "--set language.kind=transcript "
         "--set language.reduction=sum --set language.history=2"
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
+import shlex
 from pathlib import Path, PurePath
 from typing import Any
 
@@ -132,7 +133,7 @@ def _warn_of_later_checkpoint(run: Path) -> None:
         if isinstance(step, int) and step < newest:
             warn_once(
                 f"{run / 'policy'} holds step {step}; the run has gone on to step {newest} and is "
-                f"not finished. Finish it: pz-agents train --out {run}"
+                f"not finished. Finish it: pz-agents train --out {shlex.quote(str(run))}"
             )
 
 
