@@ -169,12 +169,19 @@ def test_published_scores_stand_only_beside_games_with_a_fixed_seed(play, board)
     assert {figure.environment for figure in both.published} == {both.environments[1].name}
 
 
+def test_lead_with_one_seed_in_one_game_is_not_called_a_tie(play):
+    cells = play("unizero", FRONTIER, {ZORK: (280,)}) + play("graph", {}, {ZORK: (60,)})
+    assert findings.findings(report.build(cells, "s"))[0] == (
+        "frontier has 280.0 game points on Zork1, more than graph; one seed gives no test."
+    )
+
+
 def test_the_page_says_what_the_network_adds_and_where_the_lists_come_from(play):
     cells = play("unizero", FRONTIER, {ZORK: (40, 45, 50)}, admissible_mode="survey")
     cells += play("graph", {}, {ZORK: (35, 45, 50)}, admissible_mode="survey")
     board = report.build(cells, "s")
     assert findings.findings(board) == [
-        "frontier and graph tie for first place; frontier has 45.0 game points on Zork1."
+        "frontier has 45.0 game points on Zork1, not clearly more than graph."
     ]
     assert [mean.kind for mean in board.mean_comparisons] == ["network"]
     assert "The lists of commands draw on each game's walkthrough." in report.to_markdown(board)

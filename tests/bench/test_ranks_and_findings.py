@@ -121,8 +121,8 @@ def test_rows_that_cannot_be_told_apart_share_a_rank_and_a_control_has_none(cell
     board = report.build(cells_of({k: {LINE: n} for k, n in wins.items()}), "s", controls=["D"])
     assert [row[0].text for row in headline(board).rows] == ["1 (tie)", "1 (tie)", "2", "control"]
     assert findings.findings(board) == [
-        "A and B tie for first place (too few episodes; about 140 would show a gap of 20 %); "
-        "A has 85.0 % on NumberLine, but no more than D."
+        "A has 85.0 % on NumberLine, not clearly more than B (too few episodes; about 140 would "
+        "show a gap of 20 %), but no more than D."
     ]
 
 

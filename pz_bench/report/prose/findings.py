@@ -81,14 +81,19 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
     result = _result(board, row, lead.mean, lead.environments)
     others = [other for other in board.rows if other.label in (row.ties or [lead.against])]
     tail = _higher_control(board, lead) + _doubts(board, [row, *others], lead.environments)
-    if row.ties:
+    if row.ties and not lead.difference:
         tied = listed([names[label] for label in (row.label, *row.ties)], "rows")
+        return f"{tied} tie for first place; {row.name} has {result}{tail}."
+    if row.ties:
+        rivals = listed([names[label] for label in row.ties], "rows")
+        if lead.low is None and lead.seeds == 1:
+            return f"{row.name} has {result}, more than {rivals}; one seed gives no test{tail}."
         shortage = describe_shortage(
             find_shortage(board, row.label, rival, lead.environments, count_rank_tests(row))
             for rival in row.ties
         )
         reason = f" ({shortage})" if shortage else ""
-        return f"{tied} tie for first place{reason}; {row.name} has {result}{tail}."
+        return f"{row.name} has {result}, not clearly more than {rivals}{reason}{tail}."
     if lead.environments[1:] and not board.has_percent_mean(lead.environments):
         return f"{row.name} leads with {result}, ahead of {names[lead.against]}{tail}."
     margin = _margin(board, lead, lead.environments)
