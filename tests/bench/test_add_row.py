@@ -44,7 +44,7 @@ def archive(tmp_path_factory):
 @pytest.fixture
 def add(archive, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("pz_bench.report.plots.files", lambda board: {})
+    monkeypatch.setattr("pz_bench.report.plots.files", lambda *_: {})
     write_agent("0")
 
     def run(*words, code=0):

@@ -477,7 +477,7 @@ def test_rows_are_ranked_by_the_files_that_their_game_read(monkeypatch):
         cells = store.load_suite(RUNS, *store.suite_names(RUNS))
         return [c.spec.player for c in cells if list_reasons([c], [0], played_by_most(cells))]
 
-    monkeypatch.setattr("pz_bench.report.plots.files", lambda board: {})
+    monkeypatch.setattr("pz_bench.report.plots.files", lambda *_: {})
     write_game(more="def train(): import training\n")
     edit("training.py")
     agent()

@@ -140,7 +140,7 @@ def written(make_cell, tmp_path, monkeypatch):
     board = report.build([make_cell("a.py:A", "pz/Countdown-v0", [1, 0, 0, 0])], "s")
     contents = {"s.md": b"page", "s.json": report.as_json(board).encode(), "s.html": b"page"}
     monkeypatch.setattr(report, "load", lambda runs, suite: board)
-    monkeypatch.setattr(report, "files", lambda board: contents)
+    monkeypatch.setattr(report, "files", lambda *_: contents)
     for name in ("s.md", "s.json"):
         (tmp_path / name).write_bytes(contents[name])
     return board
@@ -189,7 +189,7 @@ def test_a_png_may_differ_in_a_few_pixels_only(pixels, length, same, tmp_path, m
     imsave(path, picture)
     drawn = {path.name: path.read_bytes()}
     monkeypatch.setattr(report, "load", lambda runs, suite: None)
-    monkeypatch.setattr(report, "files", lambda board: drawn)
+    monkeypatch.setattr(report, "files", lambda *_: drawn)
     picture[0, :pixels] = 0
     imsave(path, picture)
     path.write_bytes(path.read_bytes()[:length])

@@ -90,7 +90,7 @@ def test_replicates_have_the_crossed_design_s_variance():
 def test_the_same_values_give_the_same_interval_and_another_stream_another():
     values = np.random.default_rng(0).random((3, 20))
     first = stats.bootstrap_interval(values, stream="pz/Zork1-v0")
-    intervals._draws.cache_clear()
+    intervals._draw_once.cache_clear()
     assert stats.bootstrap_interval(values, stream="pz/Zork1-v0") == first
     assert stats.bootstrap_interval(values, stream="pz/Pentari-v0") != first
 

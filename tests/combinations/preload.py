@@ -22,4 +22,4 @@ for choose in (False, True, "whole"):
 
 # Plots would take half of the time.
 draws_plots.set(False)
-plots.files = lambda board: {}
+plots.files = lambda *_: {}
