@@ -1,8 +1,7 @@
 """Reads settings that users wrote: YAML, TOML and JSON files, and the values of ``--set``.
 
 A file gives the same settings however an editor saved it. What could be read in two ways is refused
-with its line, and so is a file that is too large or too deeply nested. A repeated key in YAML or
-JSON only earns a warning, and its last value counts.
+with its line, and so is a file that is too large or too deeply nested, or that repeats a key.
 
 YAML is read as PyYAML reads it, with four differences: ``1e-4`` is a number, ``010`` is ten, a date
 is text, and a key such as ``on`` or ``no`` is text.
@@ -18,7 +17,8 @@ import tomllib
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_envs._records.splits import warn_once
+from pz_envs._records.json_text import make_object
+from pz_envs._records.text import check_characters, decode_text
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError
 
@@ -35,7 +35,6 @@ MAX_DEPTH = 32
 _TOO_DEEP = f"lists and sections are nested more than {MAX_DEPTH} deep"
 _TAG = "tag:yaml.org,2002:"
 _DECIMAL_COMMA = re.compile(r"[-+]?\d++,\d+([eE][-+]?\d+)?")
-_JSON_TOKEN = re.compile(r'("(?:[^"\\]|\\.)*+")(\s*:)?|[{}]')
 _LONG_DOTTED_KEY = re.compile(rf"""(?:\. *+[\w"'-]++ *+){{{2 * MAX_DEPTH}}}""")
 
 
@@ -48,10 +47,9 @@ def read_settings_file(path: Path) -> dict[str, Any]:
     suffix = path.suffix.lower()
     if suffix not in SUFFIXES:
         raise ConfigError(f"{path}: a configuration is .toml, .yaml, .yml or .json")
-    parse = _parse_json if suffix == ".json" else _parse_yaml
+    parse = {".json": _parse_json, ".toml": _parse_toml}.get(suffix, _parse_yaml)
     try:
-        text = _read_text(path)
-        values = _copy(_parse_toml(text) if suffix == ".toml" else parse(text, str(path)))
+        values = _copy(parse(_read_text(path)))
     except OSError as error:
         raise ConfigError(f"no configuration in {path}: {error.strerror}") from None
     except RecursionError:
@@ -77,7 +75,7 @@ def read_settings_value(text: str, source: str) -> Any:
     if re.fullmatch(r"[-+]?(inf|infinity|nan)", text.strip(), re.IGNORECASE):
         return float(text)
     try:
-        return _copy(_parse_yaml(text, shorten(source)))
+        return _copy(_parse_yaml(text))
     except ValueError as error:
         cause = shorten(str(error).removeprefix("line 1: "), 400)
         raise ConfigError(f"{shorten(source)}: not a YAML value ({cause})") from None
@@ -93,13 +91,13 @@ def _read_text(path: Path) -> str:
         data = file.read(MAX_BYTES + 1)
     if len(data) > MAX_BYTES:
         raise ValueError(f"it is larger than {MAX_BYTES:,} bytes, the limit for a settings file")
-    encoding = json.detect_encoding(data)  # UTF-8, -16 or -32, with or without a byte order mark
-    try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not UTF-8 or UTF-16; save the file as UTF-8") from None
-    return re.sub(r"\r\n?", "\n", text)
+    text = decode_text(data)
+    for number, line in enumerate(text.split("\n"), start=1):
+        try:
+            check_characters(line)
+        except ValueError as error:
+            raise ValueError(f"line {number}: {error}") from None
+    return text
 
 
 def _copy(value: Any, depth: int = 0) -> Any:
@@ -111,13 +109,6 @@ def _copy(value: Any, depth: int = 0) -> Any:
     if isinstance(value, list):
         return [_copy(item, depth + 1) for item in value]
     return {key: _copy(item, depth + 1) for key, item in value.items()}
-
-
-def _warn_of_repeated_key(source: str, key: str, line: int, first_line: int) -> None:
-    warn_once(
-        f"{source}, line {line}: the key `{shorten(key)}` is repeated, so its value in line "
-        f"{first_line} is ignored. Keep one of them, or start a new list item if one is meant"
-    )
 
 
 def _syntax_error(cause: str, text: str, number: int) -> ValueError:
@@ -144,37 +135,23 @@ def _parse_toml(text: str) -> Any:
         raise _syntax_error(cause, text, number) from None
 
 
-def _parse_json(text: str, source: str) -> Any:
+def _parse_json(text: str) -> Any:
     if not text.strip():
         return None
     try:
-        values = json.loads(text)
+        return json.loads(text, object_pairs_hook=make_object)
     except json.JSONDecodeError as error:
         cause = f"line {error.lineno}: {error.msg}"
         if text[error.pos : error.pos + 1] in ("/", "#", "}", "]"):
             cause += " (JSON allows no comments, and no comma after the last item)"
         raise _syntax_error(cause, text, error.lineno) from None
-    objects: list[dict[str, int]] = []
-    line, position = 1, 0
-    for token in _JSON_TOKEN.finditer(text):
-        line, position = line + text.count("\n", position, token.start()), token.start()
-        if token[0] == "{":
-            objects.append({})
-        elif token[0] == "}":
-            objects.pop()
-        elif token[2]:
-            key = json.loads(token[1])
-            if key in objects[-1]:
-                _warn_of_repeated_key(source, key, line, objects[-1][key])
-            objects[-1][key] = line
-    return values
 
 
-def _parse_yaml(text: str, source: str) -> Any:
+def _parse_yaml(text: str) -> Any:
     import yaml
 
     try:
-        _check_yaml(text, source)
+        _check_yaml(text)
         return yaml.load(text, _yaml_loader())
     except yaml.MarkedYAMLError as error:
         cause = ", ".join(part for part in (error.context, error.problem) if part)
@@ -198,7 +175,7 @@ class _Collection:
     children: int = 0
 
 
-def _check_yaml(text: str, source: str) -> None:
+def _check_yaml(text: str) -> None:
     """Check limits, keys and numbers on the parser's events, before any value is built."""
     import yaml
 
@@ -218,7 +195,7 @@ def _check_yaml(text: str, source: str) -> None:
             key_lines = None if stack[-1].children % 2 else stack[-1].key_lines
             stack[-1].children += 1
         if isinstance(event, yaml.ScalarEvent):
-            _check_scalar(event, previous, key_lines, line, source)
+            _check_scalar(event, previous, key_lines, line)
             anchor_sizes[event.anchor] = len(event.value) + 1
             size += len(event.value) + 1
         elif isinstance(event, yaml.AliasEvent):
@@ -240,9 +217,9 @@ def _check_yaml(text: str, source: str) -> None:
 
 
 def _check_scalar(
-    event: Any, previous: Any, key_lines: dict[str, int] | None, line: int, source: str
+    event: Any, previous: Any, key_lines: dict[str, int] | None, line: int
 ) -> None:
-    """Refuse a decimal comma and warn of a repeated key. ``key_lines`` is None for a value."""
+    """Refuse a decimal comma and a repeated key. ``key_lines`` is None for a value."""
     text = event.value
     if key_lines is not None and text != "<<":
         # `{rate: 0,5}` is `rate: 0` and a key `5` for YAML.
@@ -250,7 +227,10 @@ def _check_scalar(
             is_same_line = previous.end_mark.line == event.start_mark.line
             text = f"{previous.value},{text}" if is_same_line else text
         if event.value in key_lines:
-            _warn_of_repeated_key(source, event.value, line, key_lines[event.value])
+            raise ValueError(
+                f"line {line}: the key `{shorten(event.value)}` is repeated from line "
+                f"{key_lines[event.value]}. Keep one of them, or start a new list item"
+            )
         key_lines[event.value] = line
     if not event.style and _DECIMAL_COMMA.fullmatch(text):
         raise ValueError(

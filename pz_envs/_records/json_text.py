@@ -21,11 +21,13 @@ from pz_envs.errors import DataError
 
 _TOO_DEEP = f"lists and objects are nested more than {MAX_DEPTH} deep"
 _ROW_LISTS = ("data", "rows", "records", "items", "examples", "instances", "questions", "train")
-_SPACE = re.compile(r"[\s\ufeff]*")
+_VALUE = re.compile(r"[^\s\ufeff]")
+_LAST_COMMA = re.compile(r",\s*+\]\s*+\Z")
 _ESCAPED_SURROGATE = re.compile(r"\\u[dD][89a-fA-F]")
 
 
-def _make_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def make_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Return the members of a JSON object; raises RowError if a key is repeated."""
     members = dict(pairs)
     if len(members) < len(pairs):
         ((key, _),) = Counter(key for key, _ in pairs).most_common(1)
@@ -33,7 +35,7 @@ def _make_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return members
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_make_object, strict=False)
+_DECODER = json.JSONDecoder(object_pairs_hook=make_object, strict=False)
 
 
 def parse_json(text: str) -> Any:
@@ -47,7 +49,9 @@ def parse_json(text: str) -> Any:
     except (ValueError, RecursionError) as error:
         check_characters(text)
         raise RowError(_explain(error)) from None
-    _check_value(value, text)
+    check_characters(text)
+    if text.count("[") + text.count("{") > MAX_DEPTH or _ESCAPED_SURROGATE.search(text):
+        _check_value(value)
     return value
 
 
@@ -59,11 +63,8 @@ def _explain(error: Exception) -> str:
     return str(error) if isinstance(error, RowError) else "a number has too many digits"
 
 
-def _check_value(value: Any, text: str) -> None:
-    """Check depth and characters. The value is walked only if its ``text`` may break a rule."""
-    check_characters(text)
-    if text.count("[") + text.count("{") <= MAX_DEPTH and not _ESCAPED_SURROGATE.search(text):
-        return
+def _check_value(value: Any) -> None:
+    """Check the depth and the characters of a value."""
     level = [value]
     for _ in range(MAX_DEPTH + 1):
         inner: list[Any] = []
@@ -113,65 +114,38 @@ def _scan_lines(path: Path) -> Iterator[Record]:
 
 
 def _scan_document(path: Path) -> Iterator[Record]:
-    text, file, number = _read_document(path), str(path), 0
+    text, file = _read_document(path), str(path)
     try:
-        for number, (value, source) in enumerate(_split_document(text), start=1):
+        for number, row in enumerate(_split_document(text), start=1):
             try:
-                _check_value(value, source)
-                yield _make_record(file, number, value)
+                _check_value(row)
+                yield _make_record(file, number, row)
             except RowError as error:
                 yield Record(file, number, {}, str(error))
     except (ValueError, RecursionError) as error:
         line = error.lineno if isinstance(error, json.JSONDecodeError) else None
-        place = f"{path}, row {number + 1}" if line is None else f"{path}:{line}"
+        place = path if line is None else f"{path}:{line}"
         raise DataError(f"{place}: {_explain(error)}") from None
 
 
 def _read_document(path: Path) -> str:
-    parts: list[str] = []
-    size = path.stat().st_size
     with open_text(path) as file:
-        while size <= MAX_DOCUMENT_BYTES and (part := file.read(2**22)):
-            parts.append(part)
-            size = max(size, (len(parts) - 1) * 2**22 + len(part))
-    if size > MAX_DOCUMENT_BYTES:
+        text = file.read(MAX_DOCUMENT_BYTES + 1)
+    if len(text) > MAX_DOCUMENT_BYTES:
         raise DataError(
             f"{path} is one JSON document of more than {MAX_DOCUMENT_BYTES >> 20} MiB. Save it as "
             "JSON Lines, with one row on each line"
         )
-    return "".join(parts)
+    return text
 
 
-def _split_document(text: str) -> Iterator[tuple[Any, str]]:
-    """Yield each row with its text. An array is parsed item by item, which saves memory."""
-    position = _skip_space(text, 0)
-    while position < len(text):
-        if text[position] == "[" and not _starts_chat(text, position):
-            position = _skip_space(text, position + 1)
-            while not text.startswith("]", position):
-                value, end = _DECODER.raw_decode(text, position)
-                yield value, text[position:end]
-                position = _skip_space(text, end)
-                if text.startswith(",", position):
-                    position = _skip_space(text, position + 1)
-                elif not text.startswith("]", position):
-                    raise json.JSONDecodeError("Expecting ',' or ']'", text, position)
-            end = position + 1
-        else:
-            value, end = _DECODER.raw_decode(text, position)
-            yield value, text[position:end]
-        position = _skip_space(text, end)
-
-
-def _skip_space(text: str, position: int) -> int:
-    match = _SPACE.match(text, position)
-    return position if match is None else match.end()
-
-
-def _starts_chat(text: str, position: int) -> bool:
-    """Return whether the array at ``position`` is a list of messages, and so one row."""
-    position = _skip_space(text, position + 1)
-    return text.startswith("{", position) and _is_message(_DECODER.raw_decode(text, position)[0])
+def _split_document(text: str) -> Iterator[Any]:
+    """Yield the items of each array, and every other value. A list of messages is one row."""
+    text, position = _LAST_COMMA.sub("]", text), 0
+    while start := _VALUE.search(text, position):
+        value, position = _DECODER.raw_decode(text, start.start())
+        is_rows = isinstance(value, list) and not (value and _is_message(value[0]))
+        yield from value if is_rows else [value]
 
 
 def _is_message(value: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Opens a data file as text: unpacks gzip, finds the encoding, and bounds what is read.
+"""Turns users' files into text, unpacks gzip, and bounds what is read.
 
 UTF-8, UTF-16 and UTF-32 are read, with or without a byte order mark. Other encodings cannot be told
 apart, so a row with such bytes is reported and never guessed.
@@ -6,13 +6,13 @@ apart, so a row with such bytes is reported and never guessed.
 
 from __future__ import annotations
 
-import codecs
 import gzip
 import io
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 from pz_envs._records.record import MAX_FILE_BYTES, MAX_ROW_CHARACTERS, RowError
 from pz_envs.errors import DataError
@@ -20,40 +20,27 @@ from pz_envs.errors import DataError
 MAX_BLANK_LINES = 1_100_000
 """The most blank lines in a row; a spreadsheet can export a million."""
 
-_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
+def decode_text(data: bytes) -> str:
+    """Return the text of a file's bytes, as ``open_text`` reads it."""
+    return _decode(io.BytesIO(data)).read()
+
+
 def open_text(path: Path) -> IO[str]:
-    """Open a file as text. Every kind of line end is read as a newline."""
-    with path.open("rb") as file:
-        is_packed = file.read(2) == b"\x1f\x8b"
-    if path.suffix.lower() == ".gz" and not is_packed:
-        raise DataError(f"{path} cannot be read: it is not a gzip file")
-    stream = gzip.GzipFile(path) if is_packed else path.open("rb")
+    """Open a file as text. ``check_characters`` finds the bytes in it that were not UTF-8."""
+    return _decode(gzip.GzipFile(path) if path.suffix.lower() == ".gz" else path.open("rb"))
+
+
+def _decode(stream: Any) -> IO[str]:
     try:
-        encoding = _find_encoding(stream.read(64))
+        encoding = json.detect_encoding(stream.read(4))
         stream.seek(0)
     except BaseException:
         stream.close()
         raise
-    errors = "surrogateescape" if encoding == "utf-8-sig" else "strict"
-    return io.TextIOWrapper(stream, encoding, errors)
-
-
-def _find_encoding(head: bytes) -> str:
-    for mark, encoding in _MARKS:
-        if head.startswith(mark):
-            return encoding
-    even, odd = head[::2].count(0), head[1::2].count(0)
-    if max(even, odd) > len(head) // 4 and not min(even, odd):
-        return "utf-16-be" if even else "utf-16-le"
-    return "utf-8-sig"
+    return io.TextIOWrapper(stream, encoding, "surrogateescape" if "8" in encoding else "strict")
 
 
 def read_lines(path: Path) -> Iterator[str]:
