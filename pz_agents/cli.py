@@ -628,7 +628,7 @@ def serve(
         int, typer.Option(help="Where to listen; 0: any free port.", min=0, max=65535)
     ] = 0,
     host: Annotated[
-        str, typer.Option(help="Address to listen at; whoever reaches it can use the model.")
+        str, typer.Option(help="Where to listen; beyond this machine, a token is made.")
     ] = "127.0.0.1",
     key: Annotated[
         str | None,
@@ -656,6 +656,8 @@ def serve(
             ) as server,
         ):
             print(f"serving {model} at {server.url} (Ctrl-C ends it)", flush=True)
+            if server.key and not key:
+                print(f"clients must send the API key {server.key}", flush=True)
             threading.Event().wait()
     except Terminated as stopped:
         raise typer.Exit(exit_status(stopped)) from None

@@ -28,7 +28,7 @@ from pz_agents.runtime._tune import Draw, Trial, search
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.errors import ConfigError, InfraError, did_you_mean
-from pz_envs.files import write_atomic
+from pz_envs.files import check_output, write_atomic
 
 __all__ = ["Draw", "Trial", "parse_draw", "run_trial", "table", "tune"]
 
@@ -114,6 +114,7 @@ def tune(
             call goes on.
     """
     folder = folder.resolve()
+    check_output(folder, _is_search)
     if isinstance(base.get("algorithm"), Algorithm):  # trials load it by its name
         base = {**base, "algorithm": name_algorithm(base["algorithm"])}
     if isinstance(base.get("env"), type):
@@ -302,6 +303,11 @@ def _no_metric(metric: str, known: Iterable[str]) -> str:
         f"--metric {metric}: these runs have no such figure.{did_you_mean(metric, names)} They "
         f"have: {', '.join(names)}. Give one of them; the same command goes on with the search"
     )
+
+
+def _is_search(folder: Path) -> bool:
+    described = json.loads((folder / "search.json").read_bytes())
+    return isinstance(described, dict) and described.keys() >= {"base", "search", "trials"}
 
 
 def _remember(path: Path, described: Mapping[str, Any]) -> None:

@@ -20,7 +20,6 @@ import inspect
 import os
 import re
 import sys
-import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -250,18 +249,17 @@ def _make_game(
     if not isinstance(env, gymnasium.Env):
         raise EnvError(f"{row.name} gives {env!r:.80}, which is no gymnasium.Env")
     if purpose == "eval" and request.rows and not request.made:
-        _warn_of_default_split(row, env.unwrapped.spec)
+        _refuse_default_split(row, env.unwrapped.spec)
     return env, request
 
 
-def _warn_of_default_split(row: EnvRow, spec: EnvSpec | None) -> None:
-    """Warn if a game is a pz id that was made before its purpose was known."""
+def _refuse_default_split(row: EnvRow, spec: EnvSpec | None) -> None:
+    """Raise ConfigError if a game is a pz id that was made before its purpose was known."""
     for inner in rows():
         if spec and inner.id == spec.id and inner.eval_kwargs.keys() - spec.kwargs.keys():
-            warnings.warn(
-                f"{row.name} holds an instance of {inner.id}, so it is evaluated on the training "
-                "split. Give a function that makes the game",
-                stacklevel=1,
+            raise ConfigError(
+                f"{row.name} holds an instance of {inner.id}, which would be evaluated on the "
+                "training split. Give a function that makes the game"
             )
 
 

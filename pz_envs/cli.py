@@ -233,7 +233,7 @@ def serve(
     ] = "train",
     port: Annotated[int, typer.Option(help="The port; 0: any free one.", min=0, max=65535)] = 8000,
     host: Annotated[
-        str, typer.Option(help="Where to listen; without a token, anyone there can play.")
+        str, typer.Option(help="Where to listen; beyond this machine, a token is made.")
     ] = "127.0.0.1",
     settings: Annotated[
         list[str], typer.Option("--set", metavar="KEY=VALUE", help="An environment argument.")
@@ -259,6 +259,8 @@ def serve(
         raise ConfigError(f"--set {key}=...: that is an option of the server; use --{key}")
     with EnvServer(env, **options, **kwargs) as server, contextlib.suppress(KeyboardInterrupt):
         print(printable(f"serving {env} at {server.root} (Ctrl-C ends it)"), flush=True)
+        if server.token and not token:
+            print(f"clients must send the token {server.token}", flush=True)
         threading.Event().wait()
 
 

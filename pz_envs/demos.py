@@ -19,6 +19,7 @@ from typing import Any
 
 from pz_envs.catalog import find, make_env
 from pz_envs.errors import ConfigError, DataError
+from pz_envs.files import check_output
 from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import TextEnv
 
@@ -27,6 +28,8 @@ Teacher = Callable[[str, Mapping[str, Any]], str | None]
 
 The info also has ``expert_action``, which may know more than a player does.
 """
+
+_LINE_START = b'{"env": "'
 
 
 def write_demos(
@@ -55,8 +58,8 @@ def write_demos(
         mistakes: chance of a wrong command at each turn; see ``play_demo``.
 
     Raises:
-        ConfigError: ``mistakes`` is not a chance.
-        DataError: the file has lines of something else, or no episode is good enough.
+        ConfigError: ``mistakes`` is not a chance, or the file holds something else.
+        DataError: the file has another game's demonstrations, or no episode is good enough.
     """
     if not 0 <= mistakes < 1:
         raise ConfigError(f"mistakes={mistakes}: allowed is a chance from 0 to below 1")
@@ -64,6 +67,7 @@ def write_demos(
     if min_score is None:
         min_score = 1.0 if row.metric == "success" else 1e-9
     chosen: dict[str, Any] = {"purpose": "train"} if split == "train" else {"split": split}
+    check_output(path, lambda file: file.read_bytes().startswith(_LINE_START))
     kept, seed = _read(path, row.id)
     path.parent.mkdir(parents=True, exist_ok=True)
     vain = 0
@@ -168,16 +172,16 @@ def _told(demo: Mapping[str, Any]) -> str:
 
 def _read(path: Path, env_id: str) -> tuple[set[str], int]:
     """Return what a file tells already and the next seed; cuts off a torn last line."""
-    if not path.exists():
-        return set(), 0
-    data = path.read_bytes()
-    whole = data[: data.rfind(b"\n") + 1]
-    if len(whole) < len(data):
-        os.truncate(path, len(whole))
+    data = path.read_bytes() if path.is_file() else b""
+    *lines, last = data.split(b"\n")
+    start = json.dumps({"env": env_id, "seed": 0}, ensure_ascii=False).removesuffix("0}").encode()
     try:
-        rows = [json.loads(line) for line in whole.splitlines()]
-        if any(row["env"] != env_id for row in rows):
+        rows = [json.loads(line) for line in lines]
+        if any(row["env"] != env_id for row in rows) or last[: len(start)] != start[: len(last)]:
             raise ValueError
-        return {_told(row) for row in rows}, max((row["seed"] + 1 for row in rows), default=0)
+        told, seed = set(map(_told, rows)), max((row["seed"] + 1 for row in rows), default=0)
     except (ValueError, KeyError, TypeError):
         raise DataError(f"{path} holds no demonstrations of {env_id}; give another --out") from None
+    if last:
+        os.truncate(path, len(data) - len(last))
+    return told, seed

@@ -58,6 +58,14 @@ def check_output(path: Path | str, is_own: Callable[[Path], bool] | None = None)
         )
 
 
+def move_into_place(unfinished: Path, folder: Path) -> None:
+    """Rename a finished folder to ``folder``, which ``check_output`` found new or empty."""
+    for name in _IN_EMPTY_FOLDERS:
+        with contextlib.suppress(FileNotFoundError):
+            (folder / name).rename(unfinished / name)
+    unfinished.replace(folder)
+
+
 def write_atomic(path: Path | str, data: bytes | str) -> None:
     """Write ``data`` to ``path`` by temporary file, fsync and rename; creates parent folders."""
     path = Path(path)

@@ -9,6 +9,7 @@ flushed line by line, so that nothing is lost when the terminal closes.
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,6 +20,7 @@ from rich.console import Console
 from pz_envs._terminal import printable
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import ConfigError, EnvError, InfraError
+from pz_envs.files import check_output
 from pz_envs.textenv import Info, TextEnv
 
 if TYPE_CHECKING:
@@ -35,6 +37,7 @@ HELP = {
 """The words that are not sent to the environment."""
 
 _HISTORY_LINES = 2000
+_HEADING = re.compile(r"# .+, seed -?[0-9]+\n")
 
 
 def play(env: TextEnv, *, seed: int, title: str, transcript: Path | None = None) -> None:
@@ -47,7 +50,7 @@ def play(env: TextEnv, *, seed: int, title: str, transcript: Path | None = None)
         transcript: a file to append to.
 
     Raises:
-        ConfigError: the transcript cannot be written.
+        ConfigError: the transcript cannot be written, or its file holds something else.
     """
     with _open(transcript) as file, _readline() as readline:
         play = _Play(env, seed, file)
@@ -176,6 +179,7 @@ def _printable(text: str) -> str:
 def _open(transcript: Path | None) -> contextlib.AbstractContextManager[TextIO | None]:
     if transcript is None:
         return contextlib.nullcontext()
+    check_output(transcript, lambda file: bool(_HEADING.match(file.read_text("utf-8"))))
     try:
         return open(transcript, "a", encoding="utf-8")
     except OSError as error:

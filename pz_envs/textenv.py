@@ -56,6 +56,9 @@ INFO_KEYS: tuple[str, ...] = (
 PARTIAL_COMMANDS = "partial_commands"
 """Key of ``info["extra"]`` in a turn whose list took too long: the commands found by then."""
 
+MAX_OBSERVATION = 5_000_000
+"""The most characters in an observation: more than a context of a million tokens holds."""
+
 _PRINTABLE = "".join(chr(code) for code in range(32, 127))
 _BUILT_IN = frozenset((str, float, int, bool, type(None)))
 _SNAPSHOT_MAGIC = b"pzS1"
@@ -581,6 +584,11 @@ class TextEnv(gymnasium.Env[str, str]):
             )
 
     def _info(self, outcome: Outcome, *, format_error: bool) -> Info:
+        if len(outcome.observation) > MAX_OBSERVATION:
+            raise EnvError(
+                f"an observation of {self._task_id} has {len(outcome.observation):,} characters; "
+                f"the limit is {MAX_OBSERVATION:,}"
+            )
         extra = source_of(self).extra = dict(outcome.extra)
         return {
             "admissible_commands": outcome.admissible_commands,

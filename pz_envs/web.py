@@ -11,7 +11,6 @@ import asyncio
 import base64
 import ipaddress
 import json
-import logging
 import secrets
 import socket
 import threading
@@ -33,8 +32,6 @@ MAX_JSON_DEPTH = 64
 """How deeply the JSON of a request may be nested."""
 
 T = TypeVar("T")
-
-_logger = logging.getLogger(__name__)
 
 
 class RequestError(Exception):
@@ -121,25 +118,13 @@ class WebServer:
         self._thread.join()
 
 
-def warn_if_open(host: str, *, has_token: bool, option: str = "--token") -> None:
-    """Log a warning if other machines can reach ``host`` and the server demands no token.
-
-    Args:
-        host: the address that the server listens on.
-        has_token: whether the server demands a token.
-        option: the command-line option that sets the token.
-    """
+def choose_token(host: str, token: str | None) -> str | None:
+    """Return the given token, or a new one if other machines can reach a server on ``host``."""
     try:
         is_loopback = ipaddress.ip_address(host).is_loopback
     except ValueError:
         is_loopback = host.lower() == "localhost"
-    if not is_loopback and not has_token:
-        _logger.warning(
-            "warning: the server listens on %s without a token, so anyone who can reach this "
-            "machine can use it. Set one with %s",
-            host or "every address",
-            option,
-        )
+    return token or (None if is_loopback else secrets.token_hex(16))
 
 
 def token_matches(given: str, token: str | None) -> bool:

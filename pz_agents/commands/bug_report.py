@@ -17,7 +17,7 @@ from pz_agents.commands.doctor import Finding, find_version
 from pz_agents.learner.memory import size_text
 from pz_envs._version import VERSION
 from pz_envs.errors import ConfigError
-from pz_envs.files import write_atomic
+from pz_envs.files import check_output, write_atomic
 
 _PACKAGES = ("torch", "transformers", "trl", "peft", "vllm", "ray", "numba", "numpy", "triton")
 _SECRET_NAME = re.compile("KEY|TOKEN|SECRET|PASS|CREDENTIAL", re.IGNORECASE)
@@ -28,6 +28,7 @@ _PRIVATE = {
     "<address>": re.compile(r"\b\d{1,3}(?:\.\d{1,3}){3}\b|\b(?:[\da-f]{0,4}:){4,7}[\da-f]+\b"),
     "<id>": re.compile(r"\b(?:GPU-)?[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"),
 }
+_HEADING = re.compile(r"# pz \S+: `pz-agents doctor`\n")
 _SOURCE_FILE = re.compile(r"/(?:site-packages/|(?=pz_(?:envs|agents|bench)/))(\S+\.py)$")
 
 
@@ -53,6 +54,7 @@ def redact(text: str) -> str:
 
 def write_report(path: Path, findings: Sequence[Finding]) -> None:
     """Write the report; raises a ``ConfigError`` if ``path`` cannot be written."""
+    check_output(path, lambda file: bool(_HEADING.match(file.read_text("utf-8"))))
     try:
         write_atomic(path, _to_markdown(findings))
     except OSError as error:

@@ -216,9 +216,7 @@ def _check_yaml(text: str) -> None:
         previous = event
 
 
-def _check_scalar(
-    event: Any, previous: Any, key_lines: dict[str, int] | None, line: int
-) -> None:
+def _check_scalar(event: Any, previous: Any, key_lines: dict[str, int] | None, line: int) -> None:
     """Refuse a decimal comma and a repeated key. ``key_lines`` is None for a value."""
     text = event.value
     if key_lines is not None and text != "<<":

@@ -183,7 +183,6 @@ def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: 
     """Return the policy that ``--agent`` and ``--model`` name; a `folder` leaves ``kwargs``."""
     from pz_agents.algorithms import TRAINERS
     from pz_agents.evaluation.plan import check_tools, find_run_policy, find_trainer, read_policy
-    from pz_agents.evaluation.trained import drop_foreign_tools
     from pz_agents.sdk.loading import is_run, needs_model
 
     if is_run(agent):
@@ -194,7 +193,8 @@ def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: 
     if not is_on_file and (trainer := find_trainer(agent, model)):
         return read_policy(trainer, model)
     policy = read_policy(agent, model if agent not in TRAINERS and needs_model(agent) else None)
-    return drop_foreign_tools(policy, kwargs)
+    check_tools(policy, kwargs, takes_own_file=True)
+    return policy
 
 
 def _play_runs_rows(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -98,17 +96,6 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
         evaluations = tuple(plan_evaluation(policy, env, 1) for env in games)
         agent.loaded_run = LoadedRun(folder, evaluations, kwargs)
     return agent
-
-
-def drop_foreign_tools(policy: Policy, given: Mapping[str, Any]) -> Policy:
-    """Return ``policy`` without the tools of its run that are run only on request, and warn."""
-    try:
-        check_tools(policy, given, takes_own_file=True)
-    except ConfigError as error:
-        warn_once(f"the agent plays without the run's tools. {error}")
-        kwargs = {name: v for name, v in policy.run["agent_kwargs"].items() if name != "tools"}
-        return replace(policy, run={**policy.run, "agent_kwargs": kwargs})
-    return policy
 
 
 def _load_method(policy: Policy, kwargs: dict[str, Any]) -> Agent:

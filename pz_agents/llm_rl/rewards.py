@@ -37,9 +37,6 @@ from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
 from pz_envs._records.columns import normalize_name
 
-MAX_SCORE = 10.0
-"""A reward model's score is clipped to plus and minus this."""
-
 _NO_ENVIRONMENTS = (
     ". Unlike TRL, pz pays after the environments are closed. Take `trajectories`, which have each "
     "episode's reward, score and steps"
@@ -87,7 +84,7 @@ class Rewards:
         if self._function is not None:
             values = self._call_function(kept, talks, columns)
         if self._model is not None and kept:
-            scores = self._model.scores(talks)
+            scores = self._model.scores(list(map(_with_system_text, kept, talks)))
             values = [
                 None if value is None else value + score
                 for value, score in zip(values, scores, strict=True)
@@ -138,6 +135,10 @@ class Rewards:
         return call_rewards(self._function, columns_by_name)
 
 
+def _with_system_text(item: Trajectory, talk: list[Message]) -> list[Message]:
+    return [{"role": "system", "content": item.instruction}, *talk] if item.instruction else talk
+
+
 class RewardModel:
     """A sequence classifier that gives a conversation one score.
 
@@ -169,7 +170,7 @@ class RewardModel:
             body = self.network.base_model(input_ids=ids, use_cache=False)
             lasts = torch.tensor([len(rows[index]) - 1 for index in part], device=self._device)
             states = body.last_hidden_state[torch.arange(len(part), device=self._device), lasts]
-            values = self.network.score(states).float().squeeze(-1).clamp(-MAX_SCORE, MAX_SCORE)
+            values = self.network.score(states).float().squeeze(-1)
             for index, score in zip(part, values.tolist(), strict=True):
                 scores[index] = score
         return scores

@@ -22,7 +22,7 @@ from pz_agents.pretraining._teachers import write_drills
 from pz_agents.pretraining._tokenizer import ROLES
 from pz_agents.pretraining.trial import judge_trials, try_chats, try_env
 from pz_envs.errors import ConfigError, DataError, PzError
-from pz_envs.files import write_atomic
+from pz_envs.files import check_output, move_into_place, write_atomic
 from pz_envs.seeding import generator
 
 _LEAST_REPLY_TOKENS = 16
@@ -43,7 +43,7 @@ def make_model(
     """
     if not recipe.demonstrations and not recipe.data:
         raise ConfigError("nothing to learn from. Give --env ID, --data FILE or --recipe FILE")
-    check_unused(folder)
+    check_output(folder)
     from_files = [chat for path in recipe.data for chat in _read_training_chats(path, recipe, say)]
     tasks = set(map(chat_key, from_files))
     chats: list[Chat] = []
@@ -102,12 +102,6 @@ def _try_model(
     say(judge_trials(trials))
 
 
-def check_unused(folder: Path) -> None:
-    """Raise a ``ConfigError`` unless ``folder`` is new or empty."""
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise ConfigError(f"{folder} is there already. Give a new folder as --out")
-
-
 @contextmanager
 def new_model_folder(folder: Path, recipe: Settings) -> Iterator[Path]:
     """Yield a path to save a model at. It then gets the recipe and is moved to ``folder``."""
@@ -116,7 +110,7 @@ def new_model_folder(folder: Path, recipe: Settings) -> Iterator[Path]:
         unfinished = Path(scratch, "model")
         yield unfinished
         write_atomic(unfinished / "recipe.json", recipe.model_dump_json(indent=1) + "\n")
-        unfinished.replace(folder)
+        move_into_place(unfinished, folder)
 
 
 def _read_training_chats(path: str, recipe: Recipe, say: Callable[[str], None]) -> list[Chat]:

@@ -34,10 +34,10 @@ from pz_envs.web import (
     RequestError,
     WebServer,
     check_origin,
+    choose_token,
     read_json,
     run_in_thread,
     token_matches,
-    warn_if_open,
 )
 
 MAX_BODY_BYTES = 16 << 20
@@ -80,14 +80,13 @@ class ModelServer:
         aliases: Sequence[str] = (),
     ) -> None:
         self._model = model
-        self._key = key
+        self.key = choose_token(host, key) if sessions is None else key
         self._aliases = tuple(aliases)
         self._sessions = sessions
         self._everybody = Session()
         self._backend = Backend(model, lambda: self._web.connections == 1)
-        self._is_open = key is None and sessions is None
+        self._is_open = self.key is None and sessions is None
         self._web = WebServer(self._serve, host=host, port=port)
-        warn_if_open(host, has_token=not self._is_open, option="--token")
         self.root = self._web.root
 
     @property
@@ -216,7 +215,7 @@ class ModelServer:
             ApiError: the key is wrong or missing.
         """
         if self._sessions is None:
-            if token_matches(key, self._key):
+            if token_matches(key, self.key):
                 return self._everybody
             raise ApiError("Wrong or no API key", status=401, code="invalid_api_key")
         session = self._sessions.get(key)

@@ -11,8 +11,13 @@ from typing import Any
 
 from pz_agents.algorithms import TRAINERS
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.evaluation.plan import Policy, find_run_policy, plan_evaluation, read_policy
-from pz_agents.evaluation.trained import drop_foreign_tools
+from pz_agents.evaluation.plan import (
+    Policy,
+    check_tools,
+    find_run_policy,
+    plan_evaluation,
+    read_policy,
+)
 from pz_agents.policy_records.play import (
     PlayRecord,
     read_play_record,
@@ -51,7 +56,8 @@ def policy_of(spec: CellSpec, source: Path | None = None) -> Policy:
         return _read_trained_policy(spec, source)
     if spec.run_method:
         return find_run_policy(spec.algorithm)
-    policy = drop_foreign_tools(read_policy(spec.algorithm, spec.model), spec.agent_kwargs)
+    policy = read_policy(spec.algorithm, spec.model)
+    check_tools(policy, spec.agent_kwargs, takes_own_file=True)
     has_prompt = spec.algorithm == TEMPLATED and spec.protocol.get("prompt")
     return replace(policy, is_runs_agent=False) if has_prompt else policy
 

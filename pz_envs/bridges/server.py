@@ -43,9 +43,9 @@ from pz_envs.web import (
     WebServer,
     check_origin,
     check_token,
+    choose_token,
     parse_json,
     read_json,
-    warn_if_open,
 )
 
 _MOST_SESSIONS = 1024
@@ -97,7 +97,7 @@ class EnvServer(WebServer):
     ) -> None:
         if token is not None and not (token and all("!" <= sign <= "~" for sign in token)):
             raise ConfigError("a token needs at least one character, all ASCII and none a space")
-        self._token = token
+        self.token = choose_token(host, token)
         self._envs = Environments(functools.partial(make_env, env, purpose=purpose, **kwargs))
         self._sessions: OrderedDict[str, Session] = OrderedDict()
         self._shared = Session(self._envs)
@@ -123,7 +123,6 @@ class EnvServer(WebServer):
         except InfraError:
             self._envs.close()
             raise
-        warn_if_open(host, has_token=token is not None)
 
     def close(self) -> None:
         """Stop listening and close the environments."""
@@ -134,7 +133,7 @@ class EnvServer(WebServer):
 
     def _admit(self, client: HTTPConnection) -> None:
         check_origin(client.headers)
-        check_token(client.headers, self._token)
+        check_token(client.headers, self.token)
 
     def _guard(
         self, handler: Callable[[Request], Awaitable[Response]]

@@ -104,7 +104,7 @@ FAMILY = Family(
     position=8,
     turns="Attempts",
     lists_commands=False,
-    module="math_verify",
+    module="pyarrow",
     rows=(
         _GENERATED,
         *(
@@ -113,7 +113,7 @@ FAMILY = Family(
                 id=f"pz/{camel}-v0",
                 kwargs={"dataset": name},
                 dataset="math",
-                extra="math",
+                extra="math" if name == "dapo_math_17k" else None,  # a Parquet file
             )
             for camel, name in _PUBLISHED.items()
         ),

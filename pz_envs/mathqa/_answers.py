@@ -10,15 +10,12 @@ compared as text. A list keeps its order, unless it is a set of solutions: ``{1,
 
 from __future__ import annotations
 
-import importlib.util
-import logging
 import math
 import re
 from collections.abc import Iterable
 
 from pz_envs._caching import locked_cache
 from pz_envs._thoughts import drop_thoughts
-from pz_envs.errors import install_command
 from pz_envs.mathqa._kinds import is_formula, is_monomial, split_values, split_words
 from pz_envs.mathqa._sentences import is_sentence, read_stated, read_value
 from pz_envs.mathqa._solutions import without_names
@@ -26,8 +23,6 @@ from pz_envs.mathqa._words import TEXT_COMMAND, same_words
 from pz_envs.mathqa.grading import MAX_ANSWER, Grader, Verdict, is_number
 from pz_envs.notation import ANSWER_LEAD, latex, plain
 from pz_envs.replies import parse_reply
-
-_log = logging.getLogger(__name__)
 
 PADDED_NOTE = "with an answer that has leading zeros, which a reply must have too"
 """What ``describe_answers`` says of an answer such as ``007``."""
@@ -217,10 +212,4 @@ def _visible_lines(text: str) -> list[str]:
 @locked_cache(1)
 def _shared_grader() -> Grader:
     """Return the grader of this process; it starts its child process at the first formula."""
-    exact = importlib.util.find_spec("math_verify") is None
-    if exact:
-        _log.warning(
-            "Answers are compared as text and as numbers only. To accept equal formulas too: %s",
-            install_command("pz-envs[math]"),
-        )
-    return Grader(exact=exact)
+    return Grader()

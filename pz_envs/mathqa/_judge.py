@@ -107,7 +107,7 @@ class Judge:
     """The child's side: parses and compares LaTeX."""
 
     def __init__(self) -> None:
-        module = require("math_verify", "pz-envs[math]")
+        module = require("math_verify", "pz-envs")
         self._verify = module.verify
         config = [module.LatexExtractionConfig(boxed_match_priority=0)]
 

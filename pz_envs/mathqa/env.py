@@ -8,7 +8,6 @@ than ``MAX_ANSWER``, use up a try. A reply that was cut must state its answer.
 
 from __future__ import annotations
 
-import importlib.util
 import json
 from collections.abc import Mapping
 from dataclasses import replace
@@ -17,7 +16,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from pz_envs._records.splits import check_split, describe_too_small, warn_once
-from pz_envs.errors import ConfigError, install_command
+from pz_envs.errors import ConfigError
 from pz_envs.mathqa._answers import grade_own, tag_whole_reply
 from pz_envs.mathqa.generator import LEVELS, generate
 from pz_envs.mathqa.grading import MAX_ANSWER, UNCLEAR, Grader, Verdict
@@ -95,10 +94,6 @@ class MathEnv(TextEnv):
             raise ConfigError(f"tries={tries}: allowed are 1 to 100")
         if level is not None and (not generated or level not in LEVELS):
             raise ConfigError(f"level={level}: allowed are 1 to 5, and only generated problems")
-        if not generated and importlib.util.find_spec("math_verify") is None:
-            raise ConfigError(
-                f"`math_verify` is not installed. Install it: {install_command('pz-envs[math]')}"
-            )
         self._dataset = dataset if path is None else "file"
         self._is_own_file = path is not None and dataset not in SETS
         self._split = split

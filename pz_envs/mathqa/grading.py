@@ -81,7 +81,6 @@ class Grader:
         """Compare ``answer`` with ``gold``. A sentence may repeat quantities of ``question``.
 
         Raises:
-            ConfigError: step 3 is needed and math-verify is not installed.
             InfraError: step 3 is needed and no child process can be started.
         """
         if same_words(gold, answer):

@@ -13,7 +13,6 @@ of ``.slc`` files; a level's title is a line above or below it, with or without 
 
 from __future__ import annotations
 
-import codecs
 import functools
 import gzip
 import html
@@ -28,6 +27,7 @@ from pathlib import Path
 from typing import Literal, get_args
 
 from pz_envs._caching import locked_cache
+from pz_envs._records.text import decode_text
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.seeding import derive_seed
@@ -234,8 +234,9 @@ def _read(path: Path, name: str, size: int, mtime_ns: int) -> tuple[Level, ...]:
         with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
             data = file.read(_MAX_FILE_MB * 2**20 + 1)
         _check_size(len(data))
-        blocks = _split_collection(_decode(data))
-    except (OSError, EOFError, zlib.error, _BadLevel) as error:
+        # Only titles can have bytes that are not UTF-8; they become question marks.
+        blocks = _split_collection(decode_text(data).encode(errors="replace").decode())
+    except (OSError, EOFError, UnicodeError, zlib.error, _BadLevel) as error:
         raise DataError(f"{path} cannot be read as Sokoban levels: {error}") from error
     levels: dict[str, Level] = {}
     problems: list[str] = []
@@ -260,14 +261,6 @@ def _read(path: Path, name: str, size: int, mtime_ns: int) -> tuple[Level, ...]:
 def _check_size(size: int) -> None:
     if size > _MAX_FILE_MB * 2**20:
         raise _BadLevel(f"it holds more than {_MAX_FILE_MB} MB; split it into several files")
-
-
-def _decode(data: bytes) -> str:
-    try:
-        wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        return data.decode("utf-16" if wide else "utf-8-sig")
-    except UnicodeDecodeError:
-        return data.decode("latin-1")  # of an old file; only titles can have such letters
 
 
 def _list_problems(problems: Sequence[str]) -> str:

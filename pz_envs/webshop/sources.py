@@ -2,7 +2,7 @@
 
 ``open_shop`` makes a shop folder of any of them once, in pz's cache; ``import_files`` makes one
 where it is told. The original's ``items_shuffle.json`` is gigabytes, so a JSON array or object is
-decoded one member at a time from a growing buffer. The attribute and annotation files, keyed by
+decoded one member at a time, by ijson. The attribute and annotation files, keyed by
 ASIN in an order of their own, go into a temporary SQLite table that lives on disk when it is large,
 and are looked up product by product.
 """
@@ -12,10 +12,8 @@ from __future__ import annotations
 import functools
 import gzip
 import hashlib
-import io
 import json
 import logging
-import re
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
@@ -23,10 +21,13 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+import ijson
+
 from pz_envs._caching import build_once, locked_cache
 from pz_envs._records.sources import read_rows
 from pz_envs.datasets import find_file, find_files
 from pz_envs.errors import ConfigError, DataError
+from pz_envs.files import check_output
 from pz_envs.webshop import catalogue
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
 from pz_envs.webshop.layout import VERSION, is_folder, open_folder
@@ -50,10 +51,6 @@ OnImport = Callable[[int, float], None]
 # Lower bounds: the full shop has 1.18 million products, in a file of several gigabytes.
 _FULL_SHOP_PRODUCTS = 1_100_000
 _FULL_SHOP_BYTES = 1 << 30
-_CHUNK = 1 << 20
-_LONGEST_MEMBER = 1 << 26
-_SIGN = re.compile(r"[^ \t\r\n]")
-_AFTER = tuple(" \t\r\n,]}")
 _log = logging.getLogger(__name__)
 
 
@@ -263,8 +260,7 @@ def import_files(
         raise DataError(f"{source} is no folder; name the one with items_shuffle.json")
     if num_products is not None and num_products < 1:
         raise ConfigError(f"num_products={num_products}: at least 1 is needed")
-    if target.exists() and (not target.is_dir() or any(target.iterdir())):
-        raise ConfigError(f"{target} exists and is not empty; choose another target, or remove it")
+    check_output(target)
     files = _find_original(source)
     _build_original(files, target, target.name, num_products, on_progress)
     if not is_folder(target):
@@ -324,10 +320,6 @@ class JsonStream:
         self._path = path
         self._size = max(1, path.stat().st_size)
         self._read = 0
-        self._decode = json.JSONDecoder().raw_decode
-        self._text = ""
-        self._at = 0
-        self._ended = False
 
     @property
     def share(self) -> float:
@@ -343,77 +335,24 @@ class JsonStream:
         Raises:
             DataError: the file is not such JSON, or ends early.
         """
-        closing_sign = {"[": "]", "{": "}"}[opening]
         with (
-            open(self._path, "rb") as self._raw,
-            gzip.GzipFile(fileobj=self._raw) if self._path.suffix == ".gz" else self._raw as binary,
-            io.TextIOWrapper(binary, encoding="utf-8") as self._file,
+            open(self._path, "rb") as raw,
+            gzip.GzipFile(fileobj=raw) if self._path.suffix == ".gz" else raw as file,
         ):
-            self._expect(opening)
-            sign = self._peek()
-            if sign == closing_sign:
-                self._at += 1
-            while sign != closing_sign:
-                key = ""
-                if opening == "{":
-                    key = self._value()
-                    self._expect(":")
-                yield key, self._value()
-                sign = self._expect(",", closing_sign)
-            if self._peek():
-                raise self._broken("there is more after its end")
-
-    def _expect(self, *signs: str) -> str:
-        """Pass one of ``signs`` and return it."""
-        sign = self._peek()
-        if sign not in signs:
-            raise self._broken(f"expected {' or '.join(signs)}, found {sign!r}")
-        self._at += 1
-        return sign
-
-    def _peek(self) -> str:
-        """Return the next sign that is not blank without passing it; empty at the end."""
-        while (match := _SIGN.search(self._text, self._at)) is None:
-            if self._ended:
-                return ""
-            self._at = len(self._text)
-            self._fill(1)
-        self._at = match.start()
-        return match[0]
-
-    def _value(self) -> Any:
-        self._peek()
-        while True:
             try:
-                value, end = self._decode(self._text, self._at)
-            except json.JSONDecodeError as error:
-                left = len(self._text) - self._at
-                if self._ended or left > _LONGEST_MEMBER:
-                    raise self._broken(str(error)) from error
-                self._fill(left)
-                continue
-            except RecursionError as error:
-                raise self._broken("it is nested too deeply") from error
-            # A number may go on behind what has been read; text and brackets close themselves.
-            whole = not isinstance(value, int | float) or self._text[end : end + 1] in _AFTER
-            if self._ended or (whole and end < len(self._text)):
-                self._at = end
-                return value
-            self._fill(1)
-
-    def _fill(self, least: int) -> None:
-        """Read on by a chunk, or ``least`` characters; doubling keeps long members linear."""
-        try:
-            more = self._file.read(max(_CHUNK, least))
-        except (OSError, EOFError, UnicodeDecodeError) as error:
-            raise DataError(f"{self._path} cannot be read ({error}); fetch it again") from error
-        self._read = self._raw.tell()
-        self._ended = not more
-        self._text = self._text[self._at :] + more
-        self._at = 0
-
-    def _broken(self, problem: str) -> DataError:
-        return DataError(
-            f"{self._path} is not JSON as WebShop publishes it: {problem}, about byte "
-            f"{self._read}. Fetch it again"
-        )
+                if not file.read(1024).lstrip().startswith(opening.encode()):
+                    raise ijson.JSONError(f"it does not begin with {opening}")
+                file.seek(0)
+                if opening == "{":
+                    members = ijson.kvitems(file, "", use_float=True)
+                else:
+                    members = (("", item) for item in ijson.items(file, "item", use_float=True))
+                for member in members:
+                    self._read = raw.tell()
+                    yield member
+            except (ijson.JSONError, OSError, EOFError, UnicodeError) as error:
+                cause = str(error).partition("\n")[0]
+                raise DataError(
+                    f"{self._path} is not JSON as WebShop publishes it: {cause}, about byte "
+                    f"{raw.tell()}. Fetch it again"
+                ) from error

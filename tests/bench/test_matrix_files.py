@@ -29,11 +29,11 @@ def test_a_matrix_gives_the_same_cells_however_it_is_saved(tmp_path, name, conte
     assert cell.episodes == 7
 
 
-def test_a_missing_dash_is_named(tmp_path, caplog):
+def test_a_missing_dash_is_named(tmp_path):
     row = "    algorithms: [random]\n    environments: [pz/Countdown-v0]\n"
     (tmp_path / "m.yaml").write_text(f"rows:\n  -\n{row}{row}")
-    load_matrix(str(tmp_path / "m.yaml"))
-    assert "line 5: the key `algorithms` is repeated" in caplog.text
+    with pytest.raises(ConfigError, match="line 5: the key `algorithms` is repeated"):
+        load_matrix(str(tmp_path / "m.yaml"))
 
 
 def test_a_training_setting_in_a_row_is_sent_to_train():

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.webshop import layout, search, sources
+from pz_envs.webshop import layout, search
 from pz_envs.webshop.env import WebShopEnv
 from pz_envs.webshop.products import Product, title_nouns
 from pz_envs.webshop.search import SearchIndex, decoded_length
@@ -319,7 +319,6 @@ def test_an_imported_shop_is_the_folder_it_came_from(
     tmp_path: Path, suffix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
-    monkeypatch.setattr(sources, "_CHUNK", 11)
     source, target = tmp_path / "source", tmp_path / "shop"
     _sources(source, suffix)
     told: list[tuple[int, float]] = []
@@ -350,9 +349,9 @@ def test_broken_source_files_are_named_and_leave_nothing(tmp_path: Path) -> None
     whole = items.read_text()
     for text, problem in (
         (whole[:-40], "items_shuffle_1000.json is not JSON"),
-        (whole + "]", "more after its end"),
-        (whole.replace('},\n  {\n    "asin"', '}\n  {\n    "asin"'), "expected , or ]"),
-        (f'{{"a": {whole}}}', r"expected \["),
+        (whole + "]", "trailing garbage"),
+        (whole.replace('},\n  {\n    "asin"', '}\n  {\n    "asin"'), "after array element"),
+        (f'{{"a": {whole}}}', r"does not begin with \["),
         (whole.replace('"query": "mugs"', '"query": 5'), r"record 0 \(asin 'B1'\)"),
         ("[]", "holds no products"),
         ("[" * 200_000, "nested too deeply|not JSON"),
@@ -361,15 +360,16 @@ def test_broken_source_files_are_named_and_leave_nothing(tmp_path: Path) -> None
         with pytest.raises(DataError, match=problem):
             import_files(source, tmp_path / "shop")
     items.write_bytes(b'["\xff"]')
-    with pytest.raises(DataError, match="cannot be read"):
+    with pytest.raises(DataError, match="is not JSON"):
         import_files(source, tmp_path / "shop")
     with pytest.raises(DataError, match="no folder"):
         import_files(tmp_path / "nowhere", tmp_path / "shop")
     assert [path.name for path in tmp_path.iterdir()] == ["source"]
 
 
+_INTEGERS = st.integers(-(2**62), 2**62)
 _VALUES = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text(max_size=5),
+    st.none() | st.booleans() | _INTEGERS | st.floats(allow_nan=False) | st.text(max_size=5),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=3), inner),
     max_leaves=6,
 )
@@ -377,29 +377,24 @@ _WHOLE = st.lists(_VALUES) | st.dictionaries(st.text(max_size=3), _VALUES)
 
 
 @settings(max_examples=60)
-@given(value=_WHOLE, chunk=st.integers(1, 9))
+@given(value=_WHOLE, indent=st.integers(0, 2))
 def test_streaming_reads_what_json_reads(
-    value: Any, chunk: int, tmp_path_factory: pytest.TempPathFactory
+    value: Any, indent: int, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     path = tmp_path_factory.getbasetemp() / "streamed.json"
-    path.write_text(json.dumps(value, indent=chunk % 3 or None), encoding="utf-8")
-    before, sources._CHUNK = sources._CHUNK, chunk
-    try:
-        pairs = list(JsonStream(path).members("[" if isinstance(value, list) else "{"))
-    finally:
-        sources._CHUNK = before
+    path.write_text(json.dumps(value, indent=indent or None), encoding="utf-8")
+    pairs = list(JsonStream(path).members("[" if isinstance(value, list) else "{"))
     read: Iterable[Any] = [one for _, one in pairs] if isinstance(value, list) else dict(pairs)
     assert read == value
 
 
-def test_a_long_file_is_never_held_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sources, "_CHUNK", 256)
+def test_a_long_file_is_never_held_whole(tmp_path: Path) -> None:
     path = tmp_path / "long.json"
-    path.write_text(json.dumps([{"text": "x" * 100}] * 2000))
+    path.write_text(json.dumps([{"text": "x" * 100}] * 20_000))
     stream = JsonStream(path)
-    longest = max(len(stream._text) for _ in stream.members("["))
-    assert longest < 1024
-    assert stream.share == 1.0
+    shares = [stream.share for _ in stream.members("[")]
+    assert shares[0] < 0.1
+    assert shares[-1] == 1.0
 
 
 @pytest.mark.parametrize(

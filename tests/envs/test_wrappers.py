@@ -12,6 +12,7 @@ from gymnasium.wrappers import TimeLimit, TransformReward
 from pz_envs import EnvError, Outcome, TextEnv, make_env
 from pz_envs._inspection import find_turn_limit
 from pz_envs._wrapped import as_text_env
+from pz_envs.errors import ConfigError
 
 LAKE = "pz/FrozenLake-v0"
 GAMES = """
@@ -52,8 +53,8 @@ def test_an_id_whose_default_is_held_out_trains_on_its_training_split(games):
     assert make_env(f"{games}:by_id", **house, split="valid_seen")._split == "valid_seen"
 
 
-def test_an_instance_is_warned_of(games):
-    with pytest.warns(UserWarning, match="training split"):
+def test_an_instance_is_not_evaluated(games):
+    with pytest.raises(ConfigError, match="training split"):
         make_env(f"{games}:instance", purpose="eval")
 
 

@@ -220,17 +220,22 @@ def test_the_token_of_the_variable_goes_only_to_a_server_that_asks(served, monke
     assert pz_envs.make_env(f"openenv:{served.root}")._headers() == {}
 
 
-@pytest.mark.parametrize(
-    ("host", "has_token", "warns"),
-    [
-        *((host, False, False) for host in ("127.0.0.1", "localhost", "::1")),
-        *((host, False, True) for host in ("0.0.0.0", "::", "", "node7")),
-        ("0.0.0.0", True, False),
-    ],
-)
-def test_listening_beyond_loopback_without_a_token_warns(caplog, host, has_token, warns):
-    web.warn_if_open(host, has_token=has_token)
-    assert ("--token" in caplog.text) == warns
+@pytest.mark.parametrize("host", ["0.0.0.0", "::", "", "node7"])
+def test_server_beyond_loopback_gets_a_token(host):
+    assert len(web.choose_token(host, None)) == 32
+    assert web.choose_token(host, None) != web.choose_token(host, None)
+    assert web.choose_token(host, "mine") == "mine"
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "::1"])
+def test_server_on_loopback_needs_no_token(host):
+    assert web.choose_token(host, None) is None
+
+
+def test_observation_past_the_limit_is_refused(monkeypatch):
+    monkeypatch.setattr("pz_envs.textenv.MAX_OBSERVATION", 5)
+    with pytest.raises(EnvError, match="characters; the limit is 5"):
+        pz_envs.make_env("pz/Countdown-v0").reset(seed=0)
 
 
 def test_a_games_text_cannot_command_the_terminal():

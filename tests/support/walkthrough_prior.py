@@ -157,7 +157,7 @@ def warm_up(
         _begin(place, lessons, recipe)
         model = TransformersModel(place, device="cpu")
         teach(model, lessons, recipe, on_progress)
-        model.save(place)
+        model.origin.save(model.network, place)
         os.replace(place, folder)
 
 

@@ -9,7 +9,6 @@ from pz_agents.errors import WrongModelError
 from pz_agents.models.files.commits import HUB_SPEC, HubModel, read_commits, write_commits
 from pz_agents.models.files.folders import ADAPTER_CONFIG, read_config
 from pz_agents.models.files.hub import hub_folder, parse_own_snapshot
-from pz_envs._records.splits import warn_once
 
 BASE_KEY = "base_model_name_or_path"
 
@@ -17,9 +16,10 @@ BASE_KEY = "base_model_name_or_path"
 def read_base(adapter: Path, *, download: bool = True) -> str:
     """Return the spec of an adapter's base model; empty if it names none.
 
-    Some tools write their own name as ``revision``, and a cache may hold only another commit. So a
-    revision that cannot be found only gives a warning, unless pz has recorded it. Without
-    ``download`` it is sought in the cache alone.
+    Without ``download`` a revision is sought in the cache alone, and left out if it is not there.
+
+    Raises:
+        WrongModelError: the revision that the adapter names cannot be found.
     """
     config = read_config(adapter / ADAPTER_CONFIG)
     base, revision = str(config.get(BASE_KEY) or ""), str(config.get("revision") or "main")
@@ -29,9 +29,12 @@ def read_base(adapter: Path, *, download: bool = True) -> str:
     if revision not in read_commits(adapter).values():
         try:
             hub_folder(model, weights=False, download=download)
-        except WrongModelError:
+        except WrongModelError as error:
             if download:
-                warn_once(f"The adapter in {adapter} names {model}, which is not found. Using main")
+                raise WrongModelError(
+                    f"The adapter in {adapter} was trained on {model}, which is not found. To use "
+                    f"it with other weights, change `revision` in its {ADAPTER_CONFIG}. {error}"
+                ) from error
             return base
     return str(model)
 

@@ -71,6 +71,7 @@ from pz_agents.models.weights.loading import read_tokenizer
 from pz_agents.models.weights.mapped import MappedNetwork, map_network
 from pz_agents.models.weights.reading import TAKES, read_network
 from pz_agents.types import Ids, LogProbs
+from pz_envs.files import check_output
 
 if TYPE_CHECKING:
     from pz_agents.models._cpu.sampler import Reply, Sampler
@@ -318,7 +319,11 @@ class TransformersModel(ConstrainingModel):
         Weights have the types that they were given in, and all other files are those of the folder
         that the model was loaded from. The adapter's folder names the weights it belongs to: a
         commit on the hub, or else a path, where they must stay.
+
+        Raises:
+            ConfigError: the folder is neither new nor empty.
         """
+        check_output(folder)
         mapped = self._mapped if self.is_mapped and self._mapped and self._mapped.is_exact else None
         network = mapped.network if mapped else self.network
         with without_progress_bars():

@@ -21,7 +21,7 @@ from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights.adapters import SCALE, add_adapter, linear_layers
 from pz_agents.policy_records.trained_tasks import task_key, write_trained
-from pz_agents.pretraining._make import check_unused, new_model_folder
+from pz_agents.pretraining._make import new_model_folder
 from pz_agents.pretraining._prior.fit import fit_prior
 from pz_agents.pretraining._prior.lessons import (
     Lesson,
@@ -37,7 +37,7 @@ from pz_agents.pretraining._tokenizer import END, PAD, save_tokenizer, train_tok
 from pz_agents.priorzero.prior import LanguageSettings, TranscriptPrior
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.files import write_atomic
+from pz_envs.files import check_output, write_atomic
 
 PRIOR_SETTINGS = LanguageSettings(kind="transcript", reduction="sum", history=2)
 """How a taught prior is asked, in its lessons and in play."""
@@ -62,7 +62,7 @@ def make_taught_prior(recipe: PriorRecipe, folder: Path, cache: Path, say: _Say)
         DataError: a story file is missing, or the games give no lesson.
         ModelError: there is no such model.
     """
-    check_unused(folder)
+    check_output(folder)
     if recipe.model is not None and is_adapter(model_folder(recipe.model)):
         raise ConfigError(f"`model` is the adapter {recipe.model}. Name a whole model")
     lessons, tests = [], []
@@ -148,7 +148,8 @@ def _teach_small_model(
     save_tokenizer(tokenizer, folder)
     model = TransformersModel(folder, device="cpu")
     fit_prior(model.network, TranscriptPrior(model, PRIOR_SETTINGS), lessons, recipe, say)
-    model.save(folder)
+    with without_progress_bars():
+        model.origin.save(model.network, folder)
 
 
 def _teach_adapter(lessons: Sequence[Lesson], recipe: PriorRecipe, folder: Path, say: _Say) -> None:

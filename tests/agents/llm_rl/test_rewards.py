@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import math
 from dataclasses import replace
 from pathlib import Path
@@ -18,7 +19,7 @@ from pz_agents.errors import AgentError, FailureBudgetError, ModelError, WrongMo
 from pz_agents.learner.critic import classifier, value_network
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.reward_signs import RewardSigns
-from pz_agents.llm_rl.rewards import MAX_SCORE, RewardModel, Rewards, call_rewards
+from pz_agents.llm_rl.rewards import RewardModel, Rewards, call_rewards
 from pz_agents.models import load_model
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.user_functions import load_function
@@ -151,7 +152,7 @@ TALKS = [
 ]
 
 
-def test_a_reward_models_score_is_transformers_own_clipped(judge):
+def test_a_reward_models_score_is_transformers_own(judge):
     model = RewardModel(judge, torch.device("cpu"))
     network = AutoModelForSequenceClassification.from_pretrained(judge)
     tokenizer = tiny_tokenizer(128)
@@ -162,9 +163,22 @@ def test_a_reward_models_score_is_transformers_own_clipped(judge):
         )
         with torch.no_grad():
             expected.append(network(torch.tensor([ids])).logits.item())
-    clipped = np.clip(expected, -MAX_SCORE, MAX_SCORE)
-    assert len(set(clipped.tolist())) > 1
-    np.testing.assert_allclose(model.scores(TALKS), clipped, atol=1e-4)
+    assert len(set(expected)) > 1
+    np.testing.assert_allclose(model.scores(TALKS), expected, atol=1e-4)
+    model.network.score.weight *= 1000
+    np.testing.assert_allclose(model.scores(TALKS), 1000 * np.array(expected), rtol=1e-3)
+
+
+def test_reward_model_gets_the_system_text(policy, judge):
+    played = dataclasses.replace(episode(policy, ["a"]), instruction="Be brief.")
+    (paid,) = Rewards(settings(reward_model=str(judge)), policy)([played])
+    talk = [
+        {"role": "system", "content": "Be brief."},
+        {"role": "user", "content": played.steps[0].observation},
+        {"role": "assistant", "content": "a"},
+    ]
+    whole, bare = RewardModel(judge, torch.device("cpu")).scores([talk, talk[1:]])
+    assert paid.reward == pytest.approx(whole, abs=1e-4) != bare
 
 
 def test_scores_do_not_depend_on_what_is_scored_together(judge):

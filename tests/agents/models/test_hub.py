@@ -297,7 +297,7 @@ def test_only_the_own_cache_stands_for_the_hub(hub, tmp_path):
     assert find_hub_weights(str(shared)) is None
 
 
-@pytest.mark.parametrize(("revision", "number"), [(f"{1:040x}", 1), ("v1", 1), ("a-tool", 2)])
+@pytest.mark.parametrize(("revision", "number"), [(f"{1:040x}", 1), ("v1", 1)])
 def test_adapter_gets_the_revision_of_its_base(hub, tmp_path, revision, number):
     hub.tags["v1"] = hub.heads[NAME]
     hub.publish(NAME, TINY)
@@ -306,12 +306,13 @@ def test_adapter_gets_the_revision_of_its_base(hub, tmp_path, revision, number):
     assert base_folder(tmp_path).name == f"{number:040x}"
 
 
-def test_uncached_commit_binds_only_own_adapter(hub, tmp_path, monkeypatch):
+def test_adapter_is_refused_without_the_commit_of_its_base(hub, tmp_path, monkeypatch):
     cached, lost = model_folder(NAME), "f" * 40
     monkeypatch.setenv("PZ_OFFLINE", "1")
     config = tmp_path / "adapter_config.json"
     config.write_text(json.dumps({"base_model_name_or_path": NAME, "revision": lost}))
-    assert base_folder(tmp_path) == cached
+    with pytest.raises(WrongModelError, match="change `revision`"):
+        base_folder(tmp_path)
     config.write_text(json.dumps({"base_model_name_or_path": str(cached.with_name(lost))}))
     make_portable(tmp_path)
     with pytest.raises(WrongModelError, match=f"lacks revision {lost}"):

@@ -185,7 +185,7 @@ def test_a_file_of_chats_gives_the_same_model_twice_and_no_folder_is_overwritten
         make_model(recipe, tmp_path / name, lambda line: None)
     first, second = ((tmp_path / name / "model.safetensors").read_bytes() for name in "ab")
     assert first == second
-    with pytest.raises(ConfigError, match="is there already"):
+    with pytest.raises(ConfigError, match="already holds"):
         make_model(recipe, tmp_path / "a", lambda line: None)
     with pytest.raises(ConfigError, match="nothing to learn from"):
         make_model(Recipe(), tmp_path / "c", lambda line: None)

@@ -249,7 +249,7 @@ def test_a_small_prior_learns_its_lessons(cache, tmp_path, seed, expect):
     said = []
     make.make_taught_prior(recipe, tmp_path / "prior", cache, said.append)
     expect(float(re.search(r"in ([\d.]+)%; chance is 33.3%$", said[-1])[1]), ">=", 100)
-    with pytest.raises(ConfigError, match="is there already"):
+    with pytest.raises(ConfigError, match="already holds"):
         make.make_taught_prior(recipe, tmp_path / "prior", cache, said.append)
 
 

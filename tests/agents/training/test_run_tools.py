@@ -34,14 +34,15 @@ def test_eval_of_the_run_is_refused(run):
     assert "only on request" in str(result.exception)
 
 
-def test_eval_of_its_model_leaves_them_out(run, caplog):
+def test_eval_of_its_model_is_refused(run):
     result = CliRunner().invoke(app, [*EVAL, "--agent", "tools", "--model", run])
-    assert "without the run's tools" in caplog.text + result.output
+    assert "only on request" in str(result.exception)
     assert "tools were run" not in f"{result.output} {result.exception}"
 
 
 def test_table_of_its_model_has_only_named_tools(run):
     spec = CellSpec(algorithm="tools", model=run, env=LINE)
-    assert "tools" not in evaluation_of(spec).agent_kwargs
+    with pytest.raises(ConfigError, match="only on request"):
+        evaluation_of(spec)
     named = spec.model_copy(update={"agent_kwargs": {"tools": "mine.py"}})
     assert evaluation_of(named).agent_kwargs == {"tools": "mine.py"}

@@ -19,6 +19,9 @@ ALIASES = "a0: &a0 [x]\n" + "".join(
 )
 REFUSED = {
     "repeated.toml": ("a = 1\na = 2\n", "a key is repeated .at line 2.*`a = 2`"),
+    "repeated.yaml": ("b: 2\na: 1\na: 3\n", "line 3: the key `a` is repeated from line 2"),
+    "in-list.yaml": ("rows:\n  - a: 1\n    'a': 2\n", "line 3: the key `a` is repeated"),
+    "repeated.json": ('{"b": {"a": "}"},\n"a": 1,\n"\\u0061": 2}', "'a' is there twice"),
     "table.toml": ("[a]\n[a]\n", "twice .at line 2"),
     "comma.yaml": ("a: 1\nrate: 0,0001\n", "line 2: `0,0001` has a comma"),
     "flow-comma.yaml": ("train: {rate: 0,5}\n", "line 1: `0,5` has a comma"),
@@ -64,24 +67,8 @@ def test_a_bad_file_is_refused_in_a_short_message(tmp_path, name):
     assert len(str(caught.value)) < 600
 
 
-@pytest.mark.parametrize(
-    ("name", "text", "expected"),
-    [
-        ("run.yaml", "b: 2\na: 1\na: 3\n", {"a": 3, "b": 2}),
-        ("in-list.yaml", "rows:\n  - a: 1\n    'a': 2\n", {"rows": [{"a": 2}]}),
-        ("run.json", '{"b": {"a": "}"},\n"a": 1,\n"\\u0061": 2}', {"a": 2, "b": {"a": "}"}}),
-    ],
-)
-def test_a_repeated_key_warns_once_and_its_last_value_counts(
-    tmp_path, caplog, name, text, expected
-):
-    assert read(tmp_path, name, text) == read(tmp_path, name, text) == expected
-    (message,) = caplog.messages
-    assert f"{name}, line 3: the key `a` is repeated, so its value in line 2 is ignored" in message
-
-
 def test_another_encoding_is_refused_with_its_line(tmp_path):
-    with pytest.raises(ConfigError, match="line 2 is not UTF-8"):
+    with pytest.raises(ConfigError, match="line 2: the byte 0xe9 is not UTF-8"):
         read(tmp_path, "run.yaml", "a: 1\nb: é\n", "cp1252")
 
 
