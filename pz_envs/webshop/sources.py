@@ -24,6 +24,7 @@ from typing import Any
 import ijson
 
 from pz_envs._caching import build_once, locked_cache
+from pz_envs._records.record import MAX_DEPTH
 from pz_envs._records.sources import read_rows
 from pz_envs.datasets import find_file, find_files
 from pz_envs.errors import ConfigError, DataError
@@ -51,6 +52,7 @@ OnImport = Callable[[int, float], None]
 # Lower bounds: the full shop has 1.18 million products, in a file of several gigabytes.
 _FULL_SHOP_PRODUCTS = 1_100_000
 _FULL_SHOP_BYTES = 1 << 30
+_DEPTH_CHANGES = {"start_map": 1, "start_array": 1, "end_map": -1, "end_array": -1}
 _log = logging.getLogger(__name__)
 
 
@@ -313,6 +315,16 @@ def _load_table(database: sqlite3.Connection, name: str, path: Path | None) -> C
     return look_up
 
 
+def _limit_depth(events: Iterable[tuple[str, Any]]) -> Iterator[tuple[str, Any]]:
+    """Pass ijson's events on. Its memory would grow with the square of the depth."""
+    depth = 0
+    for event in events:
+        depth += _DEPTH_CHANGES.get(event[0], 0)
+        if depth > MAX_DEPTH:
+            raise ijson.JSONError("it is nested too deeply")
+        yield event
+
+
 class JsonStream:
     """The members of one JSON array or object in a file, plain or ``.gz``, one at a time."""
 
@@ -343,10 +355,11 @@ class JsonStream:
                 if not file.read(1024).lstrip().startswith(opening.encode()):
                     raise ijson.JSONError(f"it does not begin with {opening}")
                 file.seek(0)
+                events = ijson.parse(_limit_depth(ijson.basic_parse(file, use_float=True)))
                 if opening == "{":
-                    members = ijson.kvitems(file, "", use_float=True)
+                    members = ijson.kvitems(events, "")
                 else:
-                    members = (("", item) for item in ijson.items(file, "item", use_float=True))
+                    members = (("", item) for item in ijson.items(events, "item"))
                 for member in members:
                     self._read = raw.tell()
                     yield member
