@@ -39,6 +39,7 @@ Difficulty = Literal["unfiltered", "medium", "hard"]
 _FLOOR, _WALL, _BOX, _TARGET, _PLAYER = " #$.@"
 _BOX_ON_TARGET, _PLAYER_ON_TARGET = "*+"
 _MAX_SIDE = 64
+_LATIN_1 = {0xDC00 + byte: byte for byte in range(128, 256)}  # of titles in old collections
 _MOST_LISTED = 10
 _ROOM_SALT = 130  # gives each split its share of the few rooms of 5 x 5
 _MAX_FILE_MB = 32  # also unpacked, and with its run lengths written out
@@ -234,8 +235,7 @@ def _read(path: Path, name: str, size: int, mtime_ns: int) -> tuple[Level, ...]:
         with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
             data = file.read(_MAX_FILE_MB * 2**20 + 1)
         _check_size(len(data))
-        # Only titles can have bytes that are not UTF-8; they become question marks.
-        blocks = _split_collection(decode_text(data).encode(errors="replace").decode())
+        blocks = _split_collection(decode_text(data).translate(_LATIN_1))
     except (OSError, EOFError, UnicodeError, zlib.error, _BadLevel) as error:
         raise DataError(f"{path} cannot be read as Sokoban levels: {error}") from error
     levels: dict[str, Level] = {}

@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 
 from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import DataError, InfraError
-from pz_envs.files import fsync_folder, sha256_file, write_atomic
+from pz_envs.files import fsync_folder, move_into_place, sha256_file, write_atomic
 
 VERSION = 2
 """The format that is written. Version 1 has the same files, and is read as it is."""
@@ -95,7 +95,7 @@ class FolderWriter:
         text = json.dumps({**body, "checksum": _checksum(body)}, indent=1)
         write_atomic(self._folder / _HEADER, text)
         try:
-            os.rename(self._folder, self._target)
+            move_into_place(self._folder, self._target)
         except OSError:
             if not is_folder(self._target):
                 raise

@@ -334,7 +334,7 @@ def test_an_imported_shop_is_the_folder_it_came_from(
     env.step("search[blue mug]")
     env.step("click[b2]")
     assert env.step("click[buy now]")[4]["success"]
-    with pytest.raises(ConfigError, match="not empty"):
+    with pytest.raises(ConfigError, match="already holds"):
         import_files(source, target)
     with pytest.raises(ConfigError, match="leave num_products out"):
         WebShopEnv(source=str(target), num_products=1)
