@@ -14,6 +14,7 @@ from pz_agents.commands.train_start import check_memory, choose_run
 from pz_agents.data.live_rows import list_data_files
 from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.llm_rl.modes import train_both
+from pz_agents.runtime.deadline import start_clock
 from pz_agents.training.configure.loading import name_objects
 from pz_agents.training.steps import OnProgress
 from pz_agents.training.verdict import PolicyPath
@@ -25,6 +26,7 @@ _Code = str | Callable[..., Any]
 _logger = logging.getLogger(__name__)
 
 
+@start_clock()
 @record_files()
 def train(
     *,

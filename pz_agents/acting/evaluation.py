@@ -6,6 +6,7 @@ each alone. With several games these are means, and each game also has metrics u
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 import numpy as np
@@ -95,6 +96,9 @@ def _held_out_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
         "truncated": mean([float(reached_limit(episode)) for episode in played]),
         "failed": float(sum(episode.status == "failed" for episode in played)),
     }
+    paid = mean(count_failed_as_worst([episode.reward for episode in scored], scored))
+    if any(episode.reward for episode in scored) and not math.isclose(paid, metrics["reward_mean"]):
+        metrics["paid_mean"] = paid  # with the costs that are no part of the score
     notes = [step.notes for episode in played for step in episode.steps]
     if searched := [float(note["searched"]) for note in notes if "searched" in note]:
         metrics["searched"] = mean(searched)

@@ -26,6 +26,7 @@ from pz_agents.cluster.registrations import name_registrations
 from pz_agents.cluster.weights import Sender, Weights
 from pz_agents.rollout.store import decode
 from pz_agents.runtime import Call, Handle, LostError, Runtime
+from pz_agents.runtime.deadline import OutOfTime, check_deadline
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Trajectory
 from pz_envs.errors import InfraError
@@ -232,16 +233,20 @@ class Fleet:
         The next weights may be of an earlier version, or other ones of the same. Engines that share
         GPUs are waited for: vLLM measures the free memory as it starts.
         """
+        self._drop_shares()
+        if self._weights is not None or self._settings.colocate_all:
+            self._engines.pause()
+        self._weights = self._failure = None
+        self.requested = 0
+
+    def _drop_shares(self) -> None:
+        """Forget all that was asked for, and start again the workers that are playing it."""
         for worker in self._workers:
             if worker.share is not None:
                 self.runtime.restart(worker.handle)
             worker.sent = worker.share = worker.call = None
-        if self._weights is not None or self._settings.colocate_all:
-            self._engines.pause()
         self._queue.clear()
         self._played.clear()
-        self._weights = self._failure = None
-        self.requested = 0
 
     def close(self) -> None:
         """End every worker and engine; what they were playing is lost."""
@@ -268,6 +273,11 @@ class Fleet:
         self._check()
         until = time.monotonic() + seconds
         while True:
+            try:
+                check_deadline()
+            except OutOfTime:
+                self._drop_shares()
+                raise
             self._engines.poll()
             self._replace_idle()
             done = [share for worker in self._workers if (share := self._take_share(worker))]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import shlex
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,18 +22,17 @@ from pz_agents.commands.step_changes import StepChanges
 from pz_agents.commands.waiting import log_above
 from pz_agents.config.differences import spell_setting
 from pz_agents.methods import LEARN, method_name
-from pz_agents.sdk.calling import spell_make_env
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.checkpoint import FINISH
 from pz_agents.training.ending import advise_training_on, read_ending
-from pz_agents.training.metrics import describe_retries, epoch_text, last_evaluation, step_line
+from pz_agents.training.metrics import epoch_text, step_line
 from pz_agents.training.own_code import find_own_code
 from pz_agents.training.progress import describe_time_left, show_notice, show_status
 from pz_agents.training.resuming import find_decay
-from pz_agents.training.run_notes import WARNINGS, read_rollouts, read_warnings
+from pz_agents.training.run_notes import read_rollouts
 from pz_agents.training.spending import read_bill
 from pz_agents.training.steps import OnProgress
-from pz_agents.training.verdict import VERDICT, count_verdict_episodes, read_verdict
+from pz_agents.training.verdict import count_verdict_episodes, read_verdict
 from pz_agents.training.verdict.judge import explain_no_verdict
 from pz_envs._terminal import printable
 
@@ -169,67 +168,52 @@ def print_progress(settings: Any) -> Iterator[OnProgress]:
 
 
 def show_result(settings: Any, folder: Path, policy: Path) -> None:
-    """Print the verdict of a finished run, where its files are, and what to do next."""
-    verdict, evaluation = read_verdict(folder), last_evaluation(folder)
-    if evaluation:
-        typer.echo(f"{evaluation} ({settings.eval_episodes} episodes)")
-    if retries := describe_retries(folder):
-        say(retries)
-    if verdict is not None:
+    """Print the verdict of a finished run, where its policy is, and what to do next."""
+    if (verdict := read_verdict(folder)) is not None:
         say(str(verdict))
-        if not verdict.learned and read_warnings(folder):
-            say(f"warnings: {folder / WARNINGS}")
-        say(f"verdict: {folder / VERDICT}")
     elif reason := explain_no_verdict(settings, folder):
         say(reason, err=True)
     if (bill := read_bill(folder)).models:
         say(f"API total: {bill.describe()}")
     typer.echo(f"policy: {policy}")
-    for purpose, command in _list_next_steps(settings, folder):
-        say(f"{purpose + ':':<13}{command}", err=True)
+    for purpose, words in _list_next_steps(settings, folder).items():
+        say(f"{purpose + ':':<10}{shlex.join(words)}", err=True)
 
 
-def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
-    """Yield what can be done with a finished run, each with its command."""
-    run, agent = shlex.quote(str(folder)), getattr(settings, "agent", "zeroshot")
-    if settings.algorithm == LEARN:  # the run's folder plays by itself
-        agent = "zeroshot"
+def _list_next_steps(settings: Any, folder: Path) -> dict[str, Sequence[str]]:
+    """Return at most three things to do with a finished run, each with its command's words."""
+    run, ending = str(folder), read_ending(folder, settings)
+    # The folder of `learn` plays by itself.
+    agent = "zeroshot" if settings.algorithm == LEARN else getattr(settings, "agent", "zeroshot")
+    list_steps = _list_data_steps if getattr(settings, "datasets", ()) else _list_game_steps
+    steps = list_steps(settings, run, agent)
+    can_grow = ending.reason == "minutes" or not find_decay(settings)
+    if can_grow and not (folder / FINISH).exists():
+        steps["train on"] = advise_training_on(settings, ending, run)
+    return steps
+
+
+def _list_data_steps(settings: Any, run: str, agent: str) -> dict[str, Sequence[str]]:
+    words = ["pz-agents", "eval", "--model", run]
+    if imitates(settings.algorithm) or all(source.split == "train" for source in settings.datasets):
+        words += ["--data", settings.datasets[0].path]
+    if agent != "zeroshot":
+        words += ["--agent", agent]
+    for name, value in getattr(settings, "agent_kwargs", {}).items():
+        words += ["--set", spell_setting(name, value)]
+    return {"evaluate": words}
+
+
+def _list_game_steps(settings: Any, run: str, agent: str) -> dict[str, Sequence[str]]:
     # pz finds a user's file by itself, but runs a program or a module only if it is named.
-    is_found = agent in BUILT_IN or find_own_code(agent, str(folder))
+    is_found = agent in BUILT_IN or find_own_code(agent, run)
+    watch = ["pz-bench", "view", run, *([] if is_found else ["-a", agent])]
+    compare = ["pz-bench", "run", "-a", *([run] if is_found else [agent, "--model", run])]
     tools = getattr(settings, "agent_kwargs", {}).get("tools") if agent != "zeroshot" else None
-    unfound = tools if tools and not find_own_code(str(tools), str(folder)) else None
-    if datasets := getattr(settings, "datasets", ()):
-        flags = [] if agent == "zeroshot" else ["--agent", agent]
-        if imitates(settings.algorithm) or all(source.split == "train" for source in datasets):
-            flags = ["--data", datasets[0].path, *flags]
-        for name, value in getattr(settings, "agent_kwargs", {}).items():
-            flags += ["--set", spell_setting(name, value)]
-        yield "evaluate", f"pz-agents eval --model {run} {shlex.join(flags)}"
-    else:
-        named = "" if is_found else f" -a {shlex.quote(agent)}"
-        last = ["--set", spell_setting("agent_kwargs.tools", unfound)] if unfound else []
-        as_run = shlex.join(["--as-run", *last])
-        yield "watch", f"pz-bench view {run}{named} {as_run}"
-        player = run if is_found else f"{shlex.quote(agent)} --model {run}"
-        count = count_verdict_episodes(str(folder)) or _COMPARED_EPISODES
-        control = "" if unfound else " -a random"  # `--set` reaches every row
-        yield "compare", f"pz-bench run -a {player}{control} -n {count} {as_run}"
-    if getattr(settings, "warm_start", None) and (folder / "policy/language").is_dir():
-        yield "the model", f"pz-agents eval --agent {run} --set mode=zeroshot"
-        flags = ["--algorithm", "grpo", "--preset", "recommended", "--out", f"{folder}-grpo"]
-        yield "train on", f"pz-agents train --from {run} {shlex.join(flags)}"
-    elif not (find_decay(settings) or (folder / FINISH).exists()):
-        words = advise_training_on(settings, read_ending(folder, settings), str(folder))
-        yield "train on", shlex.join(words)
-    if not (datasets and imitates(settings.algorithm)):
-        options = "" if is_found else f", agent={agent!r}"
-        options += f", env={settings.env!r}" if getattr(settings, "envs", ()) else ""
-        options += f", agent_kwargs={{'tools': {unfound!r}}}" if unfound else ""
-        yield "its score", f"print(pz_agents.evaluate({str(folder)!r}{options}))"
-    if agent in BUILT_IN:
-        options = f", kwargs={{'tools': {tools!r}}}" if tools else ""
-        yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r}{options})"
-        if not datasets:
-            kwargs = {"purpose": "eval", "admissible_commands": True, **settings.env_kwargs}
-            yield "its game", f"env = {spell_make_env(settings.env, kwargs)}"
-            yield "each turn", "obs, reward, ended, cut, info = env.step(agent(obs, info))"
+    flags = ["--as-run"]
+    if tools and not find_own_code(str(tools), run):
+        flags += ["--set", spell_setting("agent_kwargs.tools", tools)]
+    else:  # `--set` would reach this row too
+        compare += ["-a", "random"]
+    count = count_verdict_episodes(run) or _COMPARED_EPISODES
+    return {"watch": [*watch, *flags], "compare": [*compare, "-n", str(count), *flags]}

@@ -24,6 +24,7 @@ _OPTIONS = (
     "model",
     "agent",
     "steps",
+    "minutes",
     "epochs",
     "seed",
     "runtime",

@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.algorithms import find_trainer
-from pz_agents.commands.train_options import choose_settings, names_no_tasks
+from pz_agents.commands.train_options import choose_settings, names_no_tasks, parse_assignments
 from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
 from pz_agents.learner.workload import find_workload
@@ -18,8 +17,11 @@ from pz_agents.models.files.commits import keep_commits
 from pz_agents.models.prices import parse_price
 from pz_agents.priorzero.served import is_served
 from pz_agents.training.configure.better_command import suggest_command
+from pz_agents.training.configure.presets import read_config
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.inputs import find_stored_commits, find_working_folder
+from pz_agents.training.own_code import check_stored_code
+from pz_agents.training.run_folder import check_run_folder
 from pz_agents.training.settings import RunSettings
 from pz_agents.training.spending import check_priced, meter_run
 from pz_envs.errors import ConfigError
@@ -42,6 +44,9 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
     """
     out, from_run = (Path(options[key]) if options[key] else None for key in ("out", "from_run"))
     resume = options["resume"]
+    if out is not None:
+        check_run_folder(out)
+    _check_code(options, out, from_run)
     with contextlib.ExitStack() as stack:
         if out is not None and names_no_tasks(options) and (home := find_working_folder(out)):
             out = out.absolute()
@@ -50,6 +55,7 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
             stack.enter_context(contextlib.chdir(home))
         with keep_commits(find_stored_commits(out, resume, from_run)):
             settings, folder = choose_settings({**options, "resume": resume}, out, from_run)
+        check_run_folder(folder)
         stack.enter_context(keep_commits(find_stored_commits(folder, resume, from_run)))
         prices = dict(map(parse_price, options.get("prices") or ()))
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
@@ -58,9 +64,16 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
             report(suggestion)
         for remark in list_remarks(settings):
             report(remark)
-        if schedule := find_trainer(settings).describe_schedule(settings):
-            report(schedule)
         yield Run(settings, folder, resume)
+
+
+def _check_code(options: Mapping[str, Any], *runs: Path | None) -> None:
+    """Refuse code in the folder of a run whose settings are taken over, unless it is named."""
+    file = read_config(Path(options["config"])) if options["config"] else {}
+    given = [options, file, parse_assignments(options["settings"])]
+    resume = options["resume"]
+    for run in filter(None, (*runs, resume not in ("auto", "never", "must") and Path(resume))):
+        check_stored_code(run, given)
 
 
 def _is_refused(settings: RunSettings) -> bool:

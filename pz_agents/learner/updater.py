@@ -34,6 +34,7 @@ from pz_agents.learner.devices import learning_device
 from pz_agents.learner.state import UpdaterState
 from pz_agents.models.network.architecture import decoder_layers
 from pz_agents.models.weights.adapters import add_adapter
+from pz_agents.runtime.deadline import check_deadline
 from pz_agents.training.schedules import Schedule
 from pz_envs.seeding import derive_seed
 
@@ -225,6 +226,7 @@ class Updater(Batcher, UpdaterState):
         try:
             with _recompute(self.module) if self._recomputes else contextlib.nullcontext():
                 for number, (part, counts) in enumerate(parts, 1):
+                    check_deadline()
                     with self._pass(is_last=number == len(parts)):
                         loss, metrics = self.microbatch_loss(step, part)
                         self._backward(loss if counts else 0.0 * loss)

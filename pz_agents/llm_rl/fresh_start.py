@@ -14,12 +14,18 @@ from typing import Any
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.models._recipes import FRESH, find_recipe_model, is_fresh
 from pz_agents.training import checkpoint
+from pz_agents.training.base_model import keep_base_model
 from pz_agents.training.settings import TrainSettings
 from pz_envs._caching import build_once
 
 
 def resolve_fresh_model(settings: TrainSettings, run: Path) -> TrainSettings:
-    """Return ``settings`` with the folder of the run's fresh model as `model`, if it has one."""
+    """Return ``settings`` with the folder of the run's own model as `model`, if it has one.
+
+    That is a fresh model, or the base of an adapter that begins with another run's model.
+    """
+    if settings.lora_rank and (kept := keep_base_model(settings.model, run)) != settings.model:
+        return settings.model_copy(update={"model": kept})
     if not is_fresh(settings.model) or settings.datasets:
         return settings
     folder = run.resolve() / checkpoint.FRESH_MODEL

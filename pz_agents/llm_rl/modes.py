@@ -11,6 +11,7 @@ import contextlib
 import csv
 import io
 import logging
+import math
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -22,6 +23,7 @@ from pz_agents.llm_rl.fresh_start import resolve_fresh_model
 from pz_agents.llm_rl.publishing import load_published
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
+from pz_agents.runtime.deadline import check_deadline
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import (
     plot_bench,
@@ -80,6 +82,7 @@ def train_only(
 
     def wait(ready: int, needed: int) -> None:
         nonlocal reminded
+        check_deadline()
         if time.monotonic() - reminded > _REMIND_SECONDS:
             reminded = time.monotonic()
             _logger.warning(
@@ -100,7 +103,7 @@ def explore(
     on_batch: Callable[[int, int], None] | None = None,
     goes_on: Callable[[], bool] = lambda: True,
 ) -> int:
-    """Play batches into the store until the trainer has taken its last step; return how many.
+    """Play batches into the store until the last step, or for `minutes`; return how many.
 
     Weights are taken up between batches. Before any were published the settings' model plays.
     ``on_batch`` is called with the number of each batch and the step of the weights that played
@@ -122,12 +125,13 @@ def explore(
     limit = (settings.batches_ahead + 1) * settings.groups_per_step
     played = number = step = 0
     budget = FailureBudget()
+    end = math.inf if settings.minutes is None else time.monotonic() + 60 * settings.minutes
     with (
         ExperienceStore(folder / "experience.db", "explorer") as store,
         contextlib.closing(Player(resolve_fresh_model(settings, folder))) as player,
     ):
         batch = store.batches
-        while goes_on():
+        while goes_on() and time.monotonic() < end:
             # In this order: what makes room is told only after its weights were published.
             room = store.unspent() < limit
             latest = checkpoint.newest_weights(folder / "weights")

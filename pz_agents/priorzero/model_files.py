@@ -8,6 +8,7 @@ from pz_agents.errors import ModelError
 from pz_agents.models import load_model
 from pz_agents.models.files.folders import ADAPTER_CONFIG
 from pz_agents.training import checkpoint
+from pz_agents.training.base_model import keep_base_model
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.weights_once import clone_tree
 
@@ -44,7 +45,7 @@ def first_model(model: str, start: Path | None, folder: Path, *, resumed: bool) 
 
     source = trained_model(start) if start else None
     if source is None or not (source / ADAPTER_CONFIG).is_file():
-        return str(source or model)
+        return keep_base_model(str(source or model), folder)
     merged = folder / _MERGED
     if not resumed:
         whole = load_model(model)

@@ -9,6 +9,8 @@ import contextvars
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from pz_agents.runtime.deadline import check_deadline
+
 
 @dataclass(slots=True)
 class Activity:
@@ -38,7 +40,8 @@ current: contextvars.ContextVar[Activity | None] = contextvars.ContextVar("activ
 
 
 def count_turn(*, valid: bool = True, replies: int = 0, cut_replies: int = 0) -> None:
-    """Count a turn that the environment has answered."""
+    """Count a turn that the environment has answered. A deadline may end the play here."""
+    check_deadline()
     if (activity := current.get()) is None:
         return
     activity.turns += 1

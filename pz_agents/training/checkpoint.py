@@ -13,6 +13,7 @@ from __future__ import annotations
 import importlib.metadata
 import json
 import logging
+import math
 import os
 import re
 import shutil
@@ -39,6 +40,9 @@ _DIGESTS = ".digests.json"
 FRESH_MODEL = "fresh-model"
 """The folder in a run of `recipe:fresh` with the model that it began with."""
 
+BASE_MODEL = "base-model"
+"""The folder in a run with the model of another run that it began with."""
+
 _RUN_FILES = (
     *("checkpoints", "logs", "policy", "weights", "tensorboard", "wandb", "trackio"),
     *("config.json", "experience.db*", "*.jsonl", "bench.*", "training_metrics*", "ppo_metrics*"),
@@ -47,6 +51,7 @@ _RUN_FILES = (
     ".start",
     FINISH,
     FRESH_MODEL,
+    BASE_MODEL,
 )
 """What a run writes into its folder."""
 
@@ -60,27 +65,31 @@ def save(
     keep: int = 2,
     score: float | None = None,
     pending: Mapping[str, float] | None = None,
+    reward: float | None = None,
 ) -> Path:
     """Write the checkpoint of ``step`` and delete all but the newest ``keep`` and the best.
 
     ``checkpoints`` is the folder of all, ``write`` is given this one's, which is empty. The highest
-    ``score`` is the best. With ``pending`` metrics nothing is deleted before ``complete``.
+    ``score`` is the best, and of equals the highest ``reward``. With ``pending`` metrics nothing is
+    deleted before ``complete``.
     """
     target = checkpoints / f"step_{step:06d}"
     for abandoned in checkpoints.glob(".step_*"):
         shutil.rmtree(abandoned)
     if pending is None:
-        write_folder(target, write, score)
+        write_folder(target, write, score, reward=reward)
         _delete_old(checkpoints, keep)
     else:
         write_folder(target, write, pending=list(pending.items()))  # pairs keep their order
     return target
 
 
-def complete(checkpoints: Path, step: int, keep: int, score: float | None) -> None:
+def complete(
+    checkpoints: Path, step: int, keep: int, score: float | None, reward: float | None = None
+) -> None:
     """Give the pending checkpoint of ``step`` its score, and delete old ones as ``save`` does."""
     path = checkpoints / f"step_{step:06d}" / MANIFEST
-    manifest = read_json(path) | {"score": score}
+    manifest = read_json(path) | {"score": score, "reward": reward}
     manifest.pop("pending", None)
     write_json(path, manifest, indent=1, sort_keys=True)
     _delete_old(checkpoints, keep)
@@ -248,12 +257,14 @@ def newest(checkpoints: Path) -> Path | None:
 
 
 def best(checkpoints: Path) -> Path | None:
-    """Return the checkpoint with the highest score, the newest of equals; None without scores."""
-    scores: list[tuple[float, int, Path]] = []
+    """Return the checkpoint with the highest score, then reward, then step; None without scores."""
+    scores: list[tuple[float, float, int, Path]] = []
     for folder in steps_in(checkpoints):
         if (score := _read_note(folder, "score")) is not None:
-            scores.append((float(score), step_of(folder), folder))
-    return max(scores)[2] if scores else None
+            reward = _read_note(folder, "reward")
+            reward = -math.inf if reward is None else float(reward)
+            scores.append((float(score), reward, step_of(folder), folder))
+    return max(scores)[-1] if scores else None
 
 
 def steps_in(checkpoints: Path) -> list[Path]:

@@ -10,18 +10,22 @@ from pz_envs.errors import DataError
 
 ENDING = "ending.json"
 
-StopReason = Literal["steps", "converged", "max_env_steps", "early_stopping", "requested"]
+StopReason = Literal[
+    "steps", "minutes", "converged", "max_env_steps", "early_stopping", "requested"
+]
 
 
 class Ending(NamedTuple):
     """A run's last step, and why it was the last.
 
     is_warm_start_cut: its limit has frozen a warm start that should learn on.
+    minutes: the budget that it has used up, if that is the reason.
     """
 
     step: int
     reason: StopReason = "steps"
     is_warm_start_cut: bool = False
+    minutes: float = 0.0
 
 
 def write_ending(folder: Path, ending: Ending) -> None:
@@ -29,12 +33,12 @@ def write_ending(folder: Path, ending: Ending) -> None:
     write_json(folder / ENDING, ending._asdict(), indent=1)
 
 
-def read_ending(folder: Path, settings: Any) -> Ending:
+def read_ending(folder: Path, settings: Any = None) -> Ending:
     """Return a finished run's ending. One without a record counts as having taken its `steps`."""
     try:
         return Ending(**read_json(folder / ENDING))
     except (DataError, TypeError):
-        return Ending(settings.steps)
+        return Ending(settings.steps if settings else 0)
 
 
 def has_open_length(settings: Any) -> bool:
@@ -44,6 +48,9 @@ def has_open_length(settings: Any) -> bool:
 
 def advise_training_on(settings: Any, ending: Ending, run: str) -> tuple[str, ...]:
     """Return the words of the command that trains on the run in the folder ``run``."""
+    resume = "pz-agents", "train", "--out", run
+    if ending.reason == "minutes":
+        return *resume, "--minutes", f"{max(2 * ending.minutes, 1):.3g}"
     if ending.is_warm_start_cut:
         # A resumed run keeps its warm start frozen. Another seed gives the new run other tasks.
         warm_steps = settings.warm_start.steps
@@ -53,7 +60,6 @@ def advise_training_on(settings: Any, ending: Ending, run: str) -> tuple[str, ..
             *("--seed", str(settings.seed + 1), "--steps", str(settings.steps + added)),
             *("--set", f"warm_start.steps={warm_steps + added}", "--out", f"{run}-2"),
         )
-    resume = "pz-agents", "train", "--out", run
     steps = 2 * ending.step
     if ending.reason == "max_env_steps":
         budget = f"max_env_steps={2 * settings.max_env_steps}"

@@ -190,11 +190,6 @@ _END = (
     *("{speed:.0f} tok/s", "eval {eval_success:.3f}", "eval {evaluator_step/reward_mean:.2f}"),
     "eval loss {eval_loss:.4f}",
 )
-_EVALUATION = (
-    "reward {evaluator_step/reward_mean:.2f}",
-    "world model alone {evaluator_step/wm_reward_mean:.2f}",
-    "language model alone {evaluator_step/llm_reward_mean:.2f}",
-)
 _OF_USER = ("agent/", "state/")
 _MAX_USER_METRICS = 3
 _OF_THE_EXPERT = ("reward", "success", "usable_groups")
@@ -242,35 +237,6 @@ def _by_environment(metrics: Mapping[str, float]) -> Iterator[str]:
             value = reward if "env_reward" in metrics else metrics.get(f"{env}/success", reward)
             more = f" (reward {reward:.3f})" if value != reward else ""
             yield f"| {env.replace('eval_', 'eval ', 1)} {value:.3f}{more}"
-
-
-def last_evaluation(folder: Path) -> str:
-    """Return one line about the last evaluation of the run in ``folder``; empty without one."""
-    for line in reversed(read_metrics(folder / "metrics.jsonl")):
-        if parts := _fill(_EVALUATION, line):
-            games = [
-                f"{name.split('/')[1]} {value:.2f}"
-                for name, value in line.items()
-                if re.fullmatch("evaluator_step/[^/]+/reward_mean", name)
-            ]
-            return f"evaluation at step {line['step']:.0f}: {', '.join([*parts, *games])}"
-    return ""
-
-
-def describe_retries(folder: Path) -> str:
-    """Return one line about all retries of the run in ``folder``; empty if it has made none."""
-    lines = [line for line in read_metrics(folder / "metrics.jsonl") if "lost_attempts" in line]
-    retries, losses, retried = (
-        sum(line[name] for line in lines) for name in ("retries", "lost_attempts", "retried_losses")
-    )
-    if not retries:
-        return ""
-    improved = sum(line["improve"] * line["retries"] for line in lines)
-    per_loss = f", {retried / losses:.2f} per lost attempt" if losses else ""
-    return (
-        f"retries: {retries:,.0f}{per_loss}; {improved / retries:.0%} beat their first attempt "
-        "(improve ratio)"
-    )
 
 
 def _fill(templates: Iterable[str], metrics: Mapping[str, float]) -> list[str]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import logging
+import math
 import statistics
 import threading
 import time
@@ -100,9 +101,15 @@ class Stage:
 
 
 class Progress:
-    """Knows the phase of a run of ``steps`` steps, whose episodes have up to ``max_turns``."""
+    """Knows the phase of a run of ``steps`` steps, whose episodes have up to ``max_turns``.
 
-    def __init__(self, steps: int, max_turns: int, *, stops_early: bool = False) -> None:
+    No time left reaches beyond ``end``, the moment at which the run's budget is used up.
+    """
+
+    def __init__(
+        self, steps: int, max_turns: int, *, stops_early: bool = False, end: float = math.inf
+    ) -> None:
+        self._end = end
         self._steps, self._max_turns, self._stops_early = steps, max_turns, stops_early
         self._plan = StepPlan()
         self.stage = Stage("run", steps)
@@ -206,7 +213,8 @@ class Progress:
 
     def seconds_left(self) -> float:
         """Return the time of the stage's steps that have not ended, at the recent steps' pace."""
-        return statistics.fmean(self._step_seconds or [0.0]) * (self.stage.last_step - self._done)
+        left = statistics.fmean(self._step_seconds or [0.0]) * (self.stage.last_step - self._done)
+        return min(left, self._end - time.monotonic())
 
     def describe_time_left(self) -> str:
         """Return the end of a step's line; empty under a minute."""
@@ -250,7 +258,9 @@ class Progress:
             left, rest = play * steps - min(spent, play), ", plus learning"
         else:
             left, rest = self.seconds_left() - spent, ""
-        if self.stage.then:
+        if left >= (budgeted := self._end - time.monotonic()):
+            left, rest = budgeted, ""
+        elif self.stage.then:
             rest += f", then {self.stage.then}"
         return f"{self.stage.name}: about {format_seconds(left)} left{rest}" if left >= 1 else ""
 

@@ -17,6 +17,7 @@ import contextvars
 import gc
 import logging
 import os
+import shlex
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -39,8 +40,11 @@ from pz_agents.models import fetch_model, list_commits
 from pz_agents.models.files.commits import keep_commits
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.runtime import LostError
+from pz_agents.runtime.deadline import start_clock
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format
+from pz_agents.training.base_model import drop_unused_base_model
+from pz_agents.training.budget import Budget
 from pz_agents.training.configure.loading import settings_of as settings_of
 from pz_agents.training.full_disk import explain_full_disk
 from pz_agents.training.inputs import Inputs, find_stored_commits, list_models, write_working_folder
@@ -48,6 +52,7 @@ from pz_agents.training.metrics import log_to, plot_metrics, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.resuming import write_settings as write_settings
+from pz_agents.training.run_folder import LOCK, check_run_folder
 from pz_agents.training.run_notes import store_warnings
 from pz_agents.training.settings import RunSettings
 from pz_agents.training.spending import (
@@ -65,7 +70,7 @@ from pz_agents.training.verdict import PolicyPath
 from pz_agents.training.verdict.judge import is_verdict_due
 from pz_envs._audit_hook import expect_users_code
 from pz_envs._file_journal import record_files
-from pz_envs.errors import InfraError, PzError
+from pz_envs.errors import ConfigError, InfraError, PzError
 from pz_envs.files import take_lock
 
 _logger = logging.getLogger(__name__)
@@ -86,7 +91,7 @@ def train(
     on_progress: OnProgress | None = None,
     **parts: Any,
 ) -> PolicyPath:
-    """Train until ``settings.steps`` steps are done and return the final policy's folder.
+    """Train until `steps` or `minutes` are used up, and return the final policy's folder.
 
     The result is a ``Path`` whose attribute ``verdict`` says whether the run learned. The workers,
     engines and Ray that the settings name are started, and end with the run.
@@ -94,7 +99,7 @@ def train(
     A run that is finished returns at once; one that was cut short goes on from its newest whole
     checkpoint. After an exception or a signal the last whole step is saved if it can be, and a note
     on the exception says what is on disk. Ctrl-C raises KeyboardInterrupt; SIGTERM, SIGHUP and
-    SIGUSR1 raise its subclass ``Terminated``. A file ``finish`` in the folder ends the run early.
+    SIGUSR1 raise its subclass ``Terminated``. After these, ``policy`` holds the saved step.
 
     Args:
         settings: what to do; their algorithm decides which ``Trainer`` does it.
@@ -126,11 +131,14 @@ def train_with(
 
     With ``plays_ahead``, settings that allow stale episodes get a worker even if they name none.
     """
+    # A script may keep files of its own beside its run, but none that a run replaces.
+    if any((folder / name).exists() for name in ("config.json", "policy", "checkpoints")):
+        check_run_folder(folder)
     checkpoint.check_formats(folder)
     commits = find_stored_commits(folder, resume, getattr(settings, "start_from", None))
     if parts:  # such as a script's own trainer, which pz has not loaded by name
         expect_users_code()
-    with meter_run(folder), record_files(), keep_commits(commits):
+    with start_clock(), meter_run(folder), record_files(), keep_commits(commits):
         return _train_metered(settings, folder, resume, on_progress, parts, plays_ahead)
 
 
@@ -143,6 +151,8 @@ def _train_metered(
     plays_ahead: bool,
 ) -> PolicyPath:
     settings = keep_stored_values(settings, folder, resume)
+    if settings.minutes == 0 and not checkpoint.candidates(folder, resume):
+        raise ConfigError(f"`minutes=0` ends a stopped run, and {folder} has no saved step")
     trainer = find_trainer(settings)
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
@@ -158,13 +168,19 @@ def _train_metered(
             with explain_full_disk(folder):
                 checkpoint.choose(folder, resume)
             resume = "auto"
+        if parts.get("wait") is None:  # an explorer may be playing with it
+            drop_unused_base_model(folder)
+        began = stack.enter_context(start_clock())
+        budget = Budget(settings.minutes, folder, checkpoint.last_step(folder), began)
         if resume != "auto" or not checkpoint.has_ended(folder, settings.steps):
             with explain_limit(folder):
                 parts = {**parts, **trainer.start(settings, folder, stack, parts, plays_ahead)}
         losses: Counter[int] = Counter()
         while True:
             try:
-                return PolicyPath(_train(trainer, settings, folder, resume, on_progress, parts))
+                return PolicyPath(
+                    _train(trainer, settings, folder, resume, on_progress, parts, budget)
+                )
             except LostError as error:
                 step = checkpoint.last_step(folder)
                 # A pass that was too large is smaller the next time, so these come to an end.
@@ -194,7 +210,7 @@ def _check_resume(settings: RunSettings, folder: Path, resume: str) -> None:
 def _alone_in(folder: Path) -> Iterator[None]:
     """Hold the run's lock, so that no other process trains in the folder."""
     folder.mkdir(parents=True, exist_ok=True)
-    lock = take_lock(folder / "run.lock", folder, "that trains")
+    lock = take_lock(folder / LOCK, folder, "that trains")
     try:
         yield
     finally:
@@ -236,7 +252,8 @@ def _note_what_is_saved(folder: Path) -> Iterator[None]:
         with contextlib.suppress(OSError, PzError):
             is_limit = isinstance(error, LimitReachedError)
             command = "With a higher limit, it" if is_limit else "The same command"
-            error.add_note(_describe_saved(folder, command))
+            is_stopped = isinstance(error, KeyboardInterrupt)
+            error.add_note(_describe_saved(folder, command, is_stopped=is_stopped))
             if isinstance(error, AgentError | FailureBudgetError) and (folder / REPLIES).is_dir():
                 error.add_note(f"If a reply caused this, delete {folder / REPLIES} to ask anew.")
             if (bill := read_bill(folder)).models:
@@ -244,7 +261,7 @@ def _note_what_is_saved(folder: Path) -> Iterator[None]:
         raise
 
 
-def _describe_saved(folder: Path, command: str) -> str:
+def _describe_saved(folder: Path, command: str, *, is_stopped: bool) -> str:
     """Return which step of a run is in a checkpoint, which are lost, and what ``policy`` holds."""
     saved = checkpoint.last_step(folder)
     done = max((int(line["step"]) for line in read_metrics(folder / "metrics.jsonl")), default=0)
@@ -252,6 +269,9 @@ def _describe_saved(folder: Path, command: str) -> str:
         text = f"Step {saved} is saved in {folder / 'checkpoints'}. {command} goes on from it."
     else:
         text = f"No step is saved in {folder}. {command} starts again."
+    if saved and is_stopped:
+        words = "pz-agents", "train", "--out", str(folder), "--minutes", "0"
+        text += f" To end the run here, with a verdict: `{shlex.join(words)}`."
     if (folder / REPLIES).is_dir():
         text += " Replies that were paid for are kept."
     if done > saved:
@@ -270,6 +290,7 @@ def _train(
     resume: str,
     on_progress: OnProgress | None,
     parts: Mapping[str, Any],
+    budget: Budget,
 ) -> Path:
     """Train from the checkpoint there is until the end, or until a learner rank is lost."""
     with explain_full_disk(folder):
@@ -290,7 +311,7 @@ def _train(
             or not checkpoint.has_ended(folder, settings.steps)
             or is_verdict_due(settings, folder, checkpoint.step_of(newest))
         ):
-            _take_steps(kind, settings, folder, newest, interrupt, on_progress, parts)
+            _take_steps(kind, settings, folder, newest, interrupt, on_progress, parts, budget)
             return policy
         _warn_of_changes(Inputs(settings), newest, "The run is finished, so nothing is trained")
         if not checkpoint.is_policy_of(policy, newest):
@@ -315,6 +336,7 @@ def _take_steps(
     interrupt: Interrupt,
     on_progress: OnProgress | None,
     parts: Mapping[str, Any],
+    budget: Budget,
 ) -> None:
     """Load the trainer, take the steps that are left, write the policy and give the verdict."""
     with contextlib.ExitStack() as stack:
@@ -324,7 +346,9 @@ def _take_steps(
         if not (folder / "config.json").is_file():
             write_settings(folder, settings)  # an explorer may start while the model loads
         stops_early = getattr(settings, "stop_early", False)
-        progress = Progress(settings.steps, settings.max_turns, stops_early=stops_early)
+        progress = Progress(
+            settings.steps, settings.max_turns, stops_early=stops_early, end=budget.end
+        )
         stack.enter_context(progress.shown())
         with progress.phase("loading"), interrupt.allowed():
             trainer = kind(settings, folder, resumed, **parts)
@@ -334,12 +358,14 @@ def _take_steps(
             _warn_of_changes(inputs, resumed, "The run goes on with what is there now")
         write_settings(folder, settings)  # only now that nothing was refused
         write_working_folder(folder, settings)
-        steps = Steps(settings, folder, resumed, trainer, inputs, interrupt, warning_log, progress)
+        steps = Steps(
+            settings, folder, resumed, trainer, inputs, interrupt, warning_log, progress, budget
+        )
         try:
             steps.take(on_progress, has_parts=bool(parts))
         except KeyboardInterrupt:
-            if steps.done:
-                _draw(folder)
+            if steps.saved:
+                _write_policy(kind, folder, checkpoint.newest(folder / "checkpoints"))
             raise
         except LostError as error:
             if interrupt.requested:  # the signal has ended other processes too

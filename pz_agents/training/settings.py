@@ -78,7 +78,7 @@ class RunSettings(Settings):
             *("runtime", "workers", "engines", "learner_ranks", "colocate_all", "resources"),
             *("worker_seconds", "weights", "total_num_nodes", "vllm_required", "engine_memory"),
             *("auto_chosen", "preset_gpus", "offload", "gradient_checkpointing", "fit_gpus"),
-            "as_run",
+            *("as_run", "minutes"),
         )
     )
     """Settings that a resumed run may change, because no weight depends on them."""
@@ -106,6 +106,10 @@ class RunSettings(Settings):
     steps: int = pydantic.Field(ge=1)
     """Training steps; each collects episodes and learns from them."""
 
+    minutes: float | None = pydantic.Field(default=None, ge=0, allow_inf_nan=False)
+    """Wall time after which the run ends, start-up and verdict included, unless `steps` end it
+    first. A resumed run counts the time that it has used. 0 ends a stopped run where it is."""
+
     max_turns: int = pydantic.Field(default=10, ge=1)
     """Turn limit of an episode."""
 
@@ -129,8 +133,8 @@ class RunSettings(Settings):
 
     verdict_episodes: int | None = pydantic.Field(default=None, ge=0, le=100_000)
     """Held-out episodes of the verdict, which compares the result with the initial model and with
-    random play; 0: no verdict. None: an eighth of the training episodes, from 32 to 128 (fewer with
-    `turns_per_step`), and no verdict for a run of fewer than 64."""
+    random play; 0: no verdict. None: an eighth of the training episodes, from 32 to 128; fewer with
+    `turns_per_step`, or for a run of fewer than 64."""
 
     as_run: bool = False
     """Ask tables to play this run as its verdict did, as `pz-bench run --as-run` does."""
@@ -240,7 +244,8 @@ class RunSettings(Settings):
 
     def identity(self) -> dict[str, Any]:
         """Return the settings that weights depend on; ids of benchmark cells are made of them."""
-        return self.model_dump(mode="json", exclude=set(self.free))
+        budget = set() if self.minutes is None else {"minutes"}
+        return self.model_dump(mode="json", exclude=set(self.free) - budget)
 
 
 SomeSettings = TypeVar("SomeSettings", bound=RunSettings)

@@ -6,10 +6,12 @@ the last step that was learned is saved; within learning, if the trainer can und
 was learned but not completed is saved as *pending*, and the resumed run completes it first.
 
 A signal raises at once wherever that loses no whole step. Elsewhere it waits for the step's end.
+The budget in minutes drops a step in the same places, and the run then ends in good order.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import shutil
@@ -23,15 +25,17 @@ from pz_agents.algorithms import imitates
 from pz_agents.interrupt import Interrupt
 from pz_agents.models._recipes import is_fresh
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, write_trained
+from pz_agents.runtime.deadline import OutOfTime, check_deadline, deadline
 from pz_agents.training import checkpoint
-from pz_agents.training.ending import Ending, StopReason, has_open_length, write_ending
+from pz_agents.training.budget import Budget
+from pz_agents.training.ending import Ending, StopReason, write_ending
 from pz_agents.training.inputs import Inputs, starting_models
 from pz_agents.training.metrics import STEPS, MetricsLog, metrics_text, read_metrics
 from pz_agents.training.progress import PLAYING, Progress, StepPlan, announce
 from pz_agents.training.run_notes import NO_UPDATE, WarningLog
 from pz_agents.training.schedules import Stopper
 from pz_agents.training.spending import check_no_refusal, forget_replies, has_limit, read_bill
-from pz_agents.training.trainer import Trainer
+from pz_agents.training.trainer import AfterStep, Trainer
 from pz_agents.training.verdict.judge import Judge, episodes_per_step, list_games
 from pz_agents.training.verdict.warning_signs import Warnings
 
@@ -41,6 +45,9 @@ _NOT_METERED = (
     "dollars are limited, and the first step sent no request that pz could count. It counts the "
     "models `openai:NAME@URL` that it loads, and no client of your own"
 )
+
+_EVAL_REWARDS = ("eval_reward", "evaluator_step/paid_mean", "evaluator_step/reward_mean")
+"""The first of these metrics that an evaluation has decides between checkpoints of equal score."""
 
 _logger = logging.getLogger(__name__)
 
@@ -64,7 +71,9 @@ class Steps:
         interrupt: Interrupt,
         warning_log: WarningLog,
         progress: Progress,
+        budget: Budget,
     ) -> None:
+        self.budget, self._is_out_of_time = budget, budget.is_used_up
         self.settings, self.folder, self.trainer = settings, folder, trainer
         self.inputs, self.interrupt, self.warning_log = inputs, interrupt, warning_log
         self.done = self.saved = checkpoint.step_of(resumed) if resumed else 0
@@ -91,8 +100,9 @@ class Steps:
         self.progress, self._plan = progress, _plan_step(settings)
         for line in lines:
             progress.note_rewards(line)
-        self.judge = Judge(settings, folder, trainer, self.done, progress, self.warnings)
+        self.judge = Judge(settings, folder, trainer, self.done, progress, self.warnings, budget)
         self.began = self.collected = self.learned = time.monotonic()
+        self._eval_reward: float | None = None
         self._is_learning = self._save_failed = self._warned_of_overlap = False
 
     def take(self, on_progress: OnProgress | None, *, has_parts: bool) -> None:
@@ -116,8 +126,8 @@ class Steps:
                 self.progress.enter(self.trainer.next_stage())
                 with self.interrupt.allowed():
                     self.judge.begin(self.done, has_parts=has_parts)
-                self.trainer.take_steps(self.done + 1, last, self._collect, after_step, self._learn)
-            if self.done > self.saved:
+                self._take_in_time(after_step)
+            if self.done > self.saved or not checkpoint.steps_in(self.folder / "checkpoints"):
                 self._save(None)  # the run was ended between two checkpoints
         except BaseException as error:
             self._save_after(error)
@@ -128,13 +138,29 @@ class Steps:
         stop = self._find_stop_reason()
         if stop == "requested" and self.interrupt.requested:
             raise self.interrupt.requested
-        write_ending(self.folder, Ending(self.done, stop, self.trainer.is_warm_start_cut()))
+        minutes = self.budget.minutes if stop == "minutes" else 0.0
+        write_ending(
+            self.folder, Ending(self.done, stop, self.trainer.is_warm_start_cut(), minutes)
+        )
         self._report_stop(stop)
-        if reason := self.trainer.explain_no_update():
+        if not self.done:
+            text = "no update: no step has ended within `minutes`, so the policy is untrained"
+            _logger.warning(text, extra=NO_UPDATE)
+        elif reason := self.trainer.explain_no_update():
             if self.warnings.has_said("hardly anything"):  # with a better hint
                 reason = reason.partition(". ")[0]
             text = "no update: the weights are those that the run began with. %s"
             _logger.warning(text, reason, extra=NO_UPDATE)
+
+    def _take_in_time(self, after_step: AfterStep) -> None:
+        """Take steps until the run ends, and drop the one that the budget cuts."""
+        first, last = self.done + 1, self.settings.steps
+        try:
+            self.trainer.take_steps(first, last, self._collect, after_step, self._learn)
+        except OutOfTime:
+            if self._is_learning:
+                self.trainer.undo_step()
+            self._is_out_of_time, self._is_learning = True, False
 
     def give_verdict(self) -> None:
         """Measure the run after ``take``. After a signal that is left to the next call."""
@@ -148,7 +174,9 @@ class Steps:
             return "early_stopping"
         if self.done >= self.settings.steps:
             return "steps"
-        return self.trainer.find_stop_reason() or "requested"
+        return self.trainer.find_stop_reason() or (
+            "minutes" if self._is_out_of_time else "requested"
+        )
 
     def _report_stop(self, reason: StopReason) -> None:
         settings, text = self.settings, f"stopped after step {self.done}"
@@ -163,8 +191,8 @@ class Steps:
             )
         elif reason == "requested" and (file := self.folder / checkpoint.FINISH).exists():
             announce(f"{text}: the file {file} ends the run; delete it to train on")
-        elif reason == "steps" and has_open_length(settings) and settings.stop_early:
-            announce(f"{text}: that is the limit, `steps`")
+        elif reason == "minutes":
+            announce(f"{text} of {settings.steps}: the time is up (`minutes={settings.minutes:g}`)")
         elif reason in ("converged", "max_env_steps"):
             if getattr(settings, "warm_start", None):  # such a run usually ends so
                 announce(f"{text}: {self.trainer.explain_stop()}")
@@ -175,7 +203,7 @@ class Steps:
         return (self.folder / checkpoint.FINISH).exists() or bool(self.trainer.find_stop_reason())
 
     def _ends(self) -> bool:
-        return self.stopper.stopped or self.finished
+        return self.stopper.stopped or self.finished or self._is_out_of_time
 
     def _collect(self, step: int) -> None:
         self.began, self.warning_log.step = time.monotonic(), step
@@ -184,7 +212,12 @@ class Steps:
         self.progress.enter(stage)
         if stage and stage.episodes:
             episodes = stage.episodes
-        with self.progress.phase(PLAYING, step, episodes, watch), self.interrupt.allowed():
+        with (
+            self.progress.phase(PLAYING, step, episodes, watch),
+            self.interrupt.allowed(),
+            deadline(self.budget.playing_end),
+        ):
+            check_deadline()
             self.trainer.collect(step)
         check_no_refusal(self.folder)
         self.collected = time.monotonic()
@@ -192,20 +225,30 @@ class Steps:
     def _learn(self, step: int) -> dict[str, float]:
         self._is_learning = True
         may_stop = self.trainer.can_interrupt
-        with self.progress.phase("learning", step), self.interrupt.allowed(when=may_stop):
+        with (
+            self.progress.phase("learning", step),
+            self.interrupt.allowed(when=may_stop),
+            deadline(self.budget.end, when=may_stop),
+        ):
             metrics = self.trainer.learn(step)
         check_no_refusal(self.folder)
         if self.trained is not None:
             self.trained.update(self.trainer.learned_tasks())
         self.done, self.pending, self._is_learning = step, dict(metrics), False
         self.learned = time.monotonic()
+        self.budget.note_step(
+            self.collected - self.began,
+            self.learned - self.collected,
+            verdict_steps=self.judge.count_all_episodes() / max(self._plan.episodes, 1),
+        )
         return metrics
 
     def _complete(self, metrics: dict[str, float]) -> None:
         """Evaluate step ``done`` if that is due, write its metrics, and save if that is due."""
         settings, step = self.settings, self.done
         self.finished = self._is_finished()
-        is_last = self.finished or step == settings.steps
+        self._is_out_of_time = not self.budget.has_room_for_step()
+        is_last = self.finished or self._is_out_of_time or step == settings.steps
         saves = is_last or step % settings.save_every == 0
         metrics["step"] = step
         if not math.isnan(metrics.get("reward", math.nan)):
@@ -215,13 +258,13 @@ class Steps:
         if not settings.eval_episodes:
             score = sum(self.rewards) / len(self.rewards) if self.rewards else None
         elif is_due:
-            score = self._evaluate(metrics, saves=saves)
+            score = self._evaluate_in_time(metrics, saves=saves)
         metrics.update(read_bill(self.folder).metrics())
         if step == 1 and has_limit() and "api_requests" not in metrics:
             _logger.warning(_NOT_METERED)
         stops = self.stopper.observe(metrics)
         if stops and settings.eval_episodes and not is_due:
-            score = self._evaluate(metrics, saves=True)
+            score = self._evaluate_in_time(metrics, saves=True)
         metrics["seconds"] = time.monotonic() - self.began
         metrics["rollout_seconds"] = self.collected - self.began
         metrics["learn_seconds"] = self.learned - self.collected
@@ -238,6 +281,13 @@ class Steps:
             forget_replies(self.folder)
         STEPS.info("step %d/%d %s", step, settings.steps, metrics_text(metrics))
 
+    def _evaluate_in_time(self, metrics: dict[str, float], *, saves: bool) -> float | None:
+        """Do ``_evaluate``. An evaluation that the budget cuts has no score, and ends the run."""
+        with contextlib.suppress(OutOfTime), deadline(self.budget.end):
+            return self._evaluate(metrics, saves=saves)
+        self._is_out_of_time = True
+        return None
+
     def _evaluate(self, metrics: dict[str, float], *, saves: bool) -> float:
         """Add an evaluation to ``metrics`` and return the score that ranks checkpoints.
 
@@ -250,6 +300,7 @@ class Steps:
             evaluated, score = self.trainer.evaluate()
         check_no_refusal(self.folder)
         metrics.update(evaluated)
+        self._eval_reward = next((evaluated[n] for n in _EVAL_REWARDS if n in evaluated), None)
         if self.trained is None:
             return score
         overlap = count_trained(self.trained, self.trainer.evaluated_tasks())
@@ -277,12 +328,16 @@ class Steps:
         checkpoints, keep = self.folder / "checkpoints", self.settings.keep_checkpoints
         self._save_failed = True  # until the end
         self.metrics.sync()
-        is_needed = self.finished or self.done in (self.settings.steps, self.saved)
-        if self.saved == self.done and not self.trainer.EVALUATION_CHANGES_STATE:
-            checkpoint.complete(checkpoints, self.done, keep, score)
+        is_last = self.finished or self._is_out_of_time
+        is_needed = is_last or self.done in (self.settings.steps, self.saved)
+        reward = self._eval_reward if score is not None else None
+        if self.saved == self.done > 0 and not self.trainer.EVALUATION_CHANGES_STATE:
+            checkpoint.complete(checkpoints, self.done, keep, score, reward)
         elif is_needed or checkpoint.room_for_another(checkpoints):
             with self.progress.phase("saving", self.done):
-                checkpoint.save(checkpoints, self.done, self._write, keep, score, self.pending)
+                checkpoint.save(
+                    checkpoints, self.done, self._write, keep, score, self.pending, reward
+                )
             self.saved = self.done
         elif self.pending is None:
             _logger.warning("no room for a checkpoint of step %d in %s", self.done, checkpoints)

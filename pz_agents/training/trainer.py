@@ -80,11 +80,6 @@ class Trainer:
         return False
 
     @staticmethod
-    def describe_schedule(settings: Any) -> str:
-        """Return how often each model will be trained; empty where ``steps`` says it all."""
-        return ""
-
-    @staticmethod
     def memory_advice(settings: Any) -> str:
         """Return what to change after memory ran out."""
         return "Take a smaller model or smaller batches; --print-config lists the settings."

@@ -291,7 +291,8 @@ def test_training_ends_with_a_policy_that_can_be_evaluated(run, micro, tmp_path)
     )  # fmt: skip
     done = run(*arguments)
     assert done.returncode == 0, done.stderr
-    assert done.stdout == f"policy: {out / 'policy'}\n"
+    assert done.stdout.startswith("Verdict: ")
+    assert done.stdout.endswith(f"\npolicy: {out / 'policy'}\n")
     assert "step 2/2 | reward" in done.stderr
     assert "usable 0/1" in done.stderr
     again = run(*arguments)
@@ -477,10 +478,11 @@ def test_a_search_run_names_itself_takes_own_metrics_and_gives_its_episodes(
     (tmp_path / "own.py").write_text("def count(played):\n    return {'count': len(played)}\n")
     assert "has no checkpoint" in run("episodes", str(tmp_path)).stderr
     words = ["train", "--algorithm", "priorzero", "--env", "pz/NumberLine-v0", "--steps", "1"]
-    done = run(*words, "--out", str(tmp_path), "--set", f"eval_metrics={tmp_path}/own.py:count")
+    out = tmp_path / "run"
+    done = run(*words, "--out", str(out), "--set", f"eval_metrics={tmp_path}/own.py:count")
     assert "priorzero on pz/NumberLine-v0 | language model tiny, trained | presets" in done.stderr
-    assert json.loads((tmp_path / "metrics.jsonl").read_text())["evaluator_step/count"] == 1
-    _, episode = map(json.loads, run("episodes", str(tmp_path)).stdout.splitlines())
+    assert json.loads((out / "metrics.jsonl").read_text())["evaluator_step/count"] == 1
+    _, episode = map(json.loads, run("episodes", str(out)).stdout.splitlines())
     env = make_env(episode["env"], purpose="train")
     seen = [env.reset(seed=episode["seed"])[0], *(env.step(a)[0] for a in episode["actions"])]
     assert all(text in state for text, state in zip(seen, episode["states"], strict=True))

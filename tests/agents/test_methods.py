@@ -4,6 +4,7 @@ import pytest
 
 from pz_agents.algorithms import ALGORITHMS, load_trainer
 from pz_agents.methods import METHODS, method_name
+from pz_agents.priorzero.schedule import forecast_updates
 from pz_agents.training.run import settings_of
 from pz_bench.matrix import expand, parse_matrix
 from pz_envs.errors import ConfigError
@@ -46,7 +47,7 @@ def test_smoke_is_small_and_reaches_the_language_model(name, size):
     given = {"algorithm": name, "env": LINE, "model": "tiny", "preset": f"{size},smoke"}
     settings = settings_of(given)
     assert (settings.network.embed, settings.turns_per_update) == (32, 2)
-    assert "language model up to" in load_trainer(name).describe_schedule(settings)
+    assert "language model up to" in forecast_updates(settings)
 
 
 def test_an_algorithm_for_a_language_model_needs_no_more():

@@ -25,6 +25,7 @@ from factors import (
 )
 from typer.testing import CliRunner
 
+from pz_agents.algorithms import imitates
 from pz_agents.cli import app
 from pz_agents.training.metrics import read_metrics
 from pz_envs.errors import ConfigError
@@ -129,10 +130,11 @@ def is_named(factor, level, said):
 def check_one_score(trial, said):
     """The run's evaluation, its verdict, Python, `eval` and a table play the same episodes."""
     printed = dict(re.findall(r"(?m)^([\w ]+): +(.*)", said))
-    if "its score" not in printed:  # imitation of a file has only a loss
+    settings = trial.read("run/config.json")
+    if settings.get("datasets") and imitates(settings["algorithm"]):  # it has only a loss
         trial.pz(printed["evaluate"])
         return
-    trial.run("use_run.py", json.dumps(printed), str(EPISODES))
+    trial.run("use_run.py", str(EPISODES))
     played, last = trial.read("played.json"), trial.read_metrics("run")[-1]
     assert played["is_alike"], "`load_agent` plays otherwise"
     assert max(played["transformers_gaps"], default=0) < 0.01, "transformers has other log-probs"

@@ -121,7 +121,7 @@ def train(method, more=""):
     game = "--env ./pond.py:Pond --set env_kwargs.chance=0.03 --set max_turns=24 --seed 5"
     sizes = f"--steps 1 --set verdict_episodes={EPISODES} --set eval_episodes=0"
     said = pz(f"train {METHODS[method]} {game} {sizes} {more} --out run").stderr
-    return dict(re.findall(r"(?m)^(watch|compare|its score|in Python): +(.*)", said))
+    return dict(re.findall(r"(?m)^(watch|compare): +(.*)", said))
 
 
 def read_verdict(player):
@@ -152,7 +152,8 @@ def test_all_ways_play_the_verdict(method, monkeypatch, capsys, no_plots):
     assert (list_rewards(in_eval), json.loads(result.stdout)["success"]) == (rewards, success)
     assert "differently" not in result.stderr
 
-    in_python = eval(printed["its score"].removeprefix("print"))
+    named = {"agent": "./agents.py:Hinted"} if method == "memory" else {}
+    in_python = pz_agents.evaluate("run", **named)
     assert (list_rewards(in_python.episodes), in_python.metrics["success"]) == (rewards, success)
     [stored] = json.loads(Path("run/verdict.json").read_text())["evaluations"]
     assert in_python.evaluation == Evaluation(**stored)
@@ -206,8 +207,9 @@ def test_printed_lines_have_the_tools(tools, monkeypatch, no_plots):
     agent = f"--agent tools --set agent_kwargs.tools={tools} --model mini?chat_template=qwen2_5"
     printed = train("grpo", f"{agent} --set choose=false --set max_turns=2")
     rewards = pytest.approx(read_verdict("after")[0], abs=1e-6)
-    assert list_rewards(eval(printed["its score"].removeprefix("print")).episodes) == rewards
-    assert "look" in eval(printed["in Python"].removeprefix("agent =")).tool_names
+    named = {} if tools.endswith(".py") else {"agent_kwargs": {"tools": tools}}
+    assert list_rewards(pz_agents.evaluate("run", **named).episodes) == rewards
+    assert "look" in pz_agents.load_agent("run", kwargs={"tools": tools}).tool_names
     assert bench([*shlex.split(printed["compare"])[1:], "--jobs", "1"]) == 0
     if tools.endswith(".py"):
         monkeypatch.chdir("run")

@@ -219,13 +219,6 @@ class TextTrainer(ActingTrainer):
             write_trained(target / FOLDER, (), start=target)
 
     @staticmethod
-    def describe_schedule(settings: Any) -> str:
-        """Return when a model that follows a warm start joins."""
-        if not settings.has_both_priors:
-            return ""
-        return f"the language model joins after at most {settings.steps_without_model} steps"
-
-    @staticmethod
     def may_restart(settings: Any, **parts: Any) -> bool:
         """Return whether there are learner ranks, which a run replaces when one is lost."""
         return bool(settings.sharded)

@@ -380,7 +380,7 @@ def change_settings(
     """Return the settings of a stored run with those that are ``given`` now, such as more steps.
 
     Whether the run can go on with them is checked when it is resumed. Given steps are all taken:
-    they switch off `stop_early`, and an `early_stopping` that caused the run's ``ending``.
+    they switch off `stop_early`, and the `early_stopping` or `minutes` of the run's ``ending``.
 
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or the algorithm is another.
@@ -411,6 +411,8 @@ def change_settings(
             changes.setdefault("stop_early", False)
         if ending is not None and ending.reason == "early_stopping":
             changes.setdefault("early_stopping", None)
+        if ending is not None and ending.reason == "minutes":
+            changes.setdefault("minutes", None)
     new = merge_sources([*sources, Source(USER, type(saved)._read_given(changes))])
     merged = Merged(merge_settings(values, new.values), replace_origins(saved.origins, new.origins))
     return parse_merged(type(saved), merged, "train")

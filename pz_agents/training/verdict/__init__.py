@@ -287,7 +287,8 @@ def read_stored_verdict(run: Path) -> dict[str, Any]:
 
 def count_verdict_episodes(run: str) -> int:
     """Return how many episodes a run's verdict has; 0 without one."""
-    return int(read_stored_verdict(find_run_folder(run)).get("episodes", 0))
+    stored = read_stored_verdict(find_run_folder(run))
+    return int(stored.get("played") or stored.get("episodes", 0))
 
 
 def build_verdict(

@@ -5,6 +5,9 @@ Any other start plays before the first step. Its figures are stored, so a resume
 keeps them. The game's expert plays too where the result may have given up winning. Nothing that is
 trained, and no line of ``metrics.jsonl``, depends on these episodes.
 If they cannot be played, the run goes on and ``verdict.json`` says why.
+
+In a run with `minutes`, the players share the time that is left, and play fewer episodes if they
+must. The result always plays its first few. The others then play no more than it did.
 """
 
 from __future__ import annotations
@@ -12,8 +15,10 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import math
+import time
 from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -29,6 +34,7 @@ from pz_agents.rollout.failures import is_scored
 from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import ExpertAgent, RandomAgent
 from pz_agents.training._run_files import write_json
+from pz_agents.training.budget import FIRST_EPISODES, GRACE_SECONDS, Budget, play_in_time
 from pz_agents.training.inputs import starting_models
 from pz_agents.training.metrics import STEPS
 from pz_agents.training.progress import Progress
@@ -55,11 +61,14 @@ gives_verdict = contextvars.ContextVar("gives_verdict", default=True)
 
 _FEWEST_TRAINED = 64
 _FEWEST, _MOST = 32, 128
-_LONG_EPISODES = 8
+_FEW_EPISODES = 8
+"""Those of a very short run, or of one whose episodes are long."""
 _MANY_CUT = 0.25
 _CONTROL_CONCURRENCY = 8
-_FIRST = 4
-"""Episodes that the start plays first: invalid replies and failures then show within seconds."""
+_PLAYERS = 3
+_START = "evaluating the start"
+_EARLY_SHARE, _RESULT_SHARE, _CONTROL_SHARE, _START_SHARE = 0.1, 0.35, 0.2, 0.7
+"""Of the time that is left: what the start gets before the training, and each player after it."""
 
 _Figures = dict[str, dict[str, list[float]]]
 
@@ -86,10 +95,12 @@ def count_episodes(settings: Any) -> int:
     if settings.verdict_episodes is not None:
         return int(settings.verdict_episodes)
     trained = int(settings.steps) * episodes_per_step(settings)
-    if trained < _FEWEST_TRAINED or not gives_verdict.get():
+    if not gives_verdict.get():
         return 0
+    if trained < _FEWEST_TRAINED:
+        return _FEW_EPISODES
     if getattr(settings, "turns_per_step", 0):
-        return min(max(trained // 16, _LONG_EPISODES), _MOST)
+        return min(max(trained // 16, _FEW_EPISODES), _MOST)
     return min(max(trained // 8, _FEWEST), _MOST)
 
 
@@ -99,7 +110,13 @@ def is_verdict_due(settings: Any, folder: Path, step: int) -> bool:
     wanted = settings.verdict_episodes
     if wanted is None:
         wanted = 0 if "error" in stored else stored.get("episodes", 0)
-    return bool(wanted) and (stored.get("step"), stored.get("episodes")) != (step, wanted)
+    return bool(wanted) and not _is_complete(stored, settings, step, wanted)
+
+
+def _is_complete(stored: dict[str, Any], settings: Any, step: int, episodes: int) -> bool:
+    """Return whether a stored verdict stays. One that a budget cut is played again without it."""
+    is_cut = stored.get("played") and not settings.minutes
+    return (stored.get("step"), stored.get("episodes")) == (step, episodes) and not is_cut
 
 
 def explain_no_verdict(settings: Any, folder: Path) -> str:
@@ -108,8 +125,7 @@ def explain_no_verdict(settings: Any, folder: Path) -> str:
         return f"No verdict: {error}"
     if settings.verdict_episodes == 0:
         return ""
-    reason = "" if count_episodes(settings) else ": the run is too short"
-    return f"No verdict{reason}. To get one: --set verdict_episodes=100"
+    return "No verdict. To get one: --set verdict_episodes=100"
 
 
 def list_games(trainer: Trainer, settings: Any) -> list[Evaluation]:
@@ -129,7 +145,9 @@ class Judge:
         done: int,
         progress: Progress,
         warnings: Warnings,
+        budget: Budget,
     ) -> None:
+        self._end = budget.end
         self._settings, self._folder, self._trainer = settings, folder, trainer
         self._progress, self._warnings = progress, warnings
         self._has_own_rewards = any(
@@ -137,11 +155,17 @@ class Judge:
         ) and not getattr(settings, "own_algorithm", "")
         if not done:  # what an earlier start measured may have had other settings
             (folder / VERDICT).unlink(missing_ok=True)
-        self._has_closed_trainer = False
+        self._has_closed_trainer = self._is_cut = False
         self._stored = _read_stored(folder)
         self._count = count_episodes(settings)
         if settings.verdict_episodes is None:
             self._count = self._stored.get("episodes", self._count)
+        self._playing = self._count  # how many episodes the next player gets
+        self._last_count = 0  # how many the last one had time for
+
+    def count_all_episodes(self) -> int:
+        """Return about how many episodes all players will play, in all environments."""
+        return _PLAYERS * self._count * max(len(self._trainer.list_evaluations(self._settings)), 1)
 
     def begin(self, done: int, *, has_parts: bool) -> None:
         """Measure a new run's start, unless that can wait. A run that goes on loses its verdict.
@@ -159,7 +183,7 @@ class Judge:
                 if not has_parts and can_rebuild(self._settings, type(self._trainer)):
                     self._write(rebuilds_start=True)
                 else:
-                    self._play_start(self._trainer, self._warnings.observe_turns)
+                    self._play_start(self._trainer, _EARLY_SHARE, self._warnings.observe_turns)
 
     def end(self, step: int, trained: Set[str] | None) -> None:
         """Measure the run after its last ``step``; ``trained`` has the keys of its tasks.
@@ -167,23 +191,27 @@ class Judge:
         This may close the trainer.
         """
         stored = self._stored
-        is_done = (stored.get("step"), stored.get("episodes")) == (step, self._count)
+        is_done = _is_complete(stored, self._settings, step, self._count)
         is_hopeless = "error" in stored and self._settings.verdict_episodes is None
         if not self._count or is_done or is_hopeless:
             return
         stored.pop("error", None)
         stored.pop("expert", None)
+        if stored.pop("played", None):
+            stored.pop("random", None)
+        self._end = max(self._end, time.monotonic()) + GRACE_SECONDS
         stored |= {"after": {}, "step": None}  # so that an interrupted verdict is still due
         with self._keep_error():
             evaluations = self._trainer.list_evaluations(self._settings)
             played_as = [evaluation.model_dump(mode="json") for evaluation in evaluations]
             has_changed = stored.get("evaluations", played_as) != played_as  # as a limit grows
             stored["evaluations"] = played_as
-            if "random" not in stored or stored["episodes"] != self._count or has_changed:
+            if stored.get("episodes") != self._count or has_changed:
+                stored.pop("random", None)
+            after = self._play_result()
+            if "random" not in stored:
                 self._play_random()
-            with self._progress.phase("evaluating the result", 0, self._count):
-                after = self._measure(self._trainer, range(self._count))
-            self._play_model_alone(self._trainer, "model_after")
+            self._play_model_alone(self._trainer, "model_after", _CONTROL_SHARE)
             self._play_warm_start()
             if not self._has_played("before"):
                 self._play_start_last()
@@ -203,6 +231,8 @@ class Judge:
                 turn for episode in after.episodes for turn in episode.steps
             ),
         }
+        if self._is_cut:
+            values["played"] = self._playing
         settings = self._settings.resolved()
         verdict = build_verdict(self._stored | values, settings)
         assert verdict is not None
@@ -229,12 +259,46 @@ class Judge:
         self._stored |= {"episodes": self._count, **values}
         write_json(self._folder / VERDICT, self._stored)
 
-    def _measure(
-        self, trainer: Trainer, numbers: range, earlier: Sequence[Trajectory] = ()
-    ) -> _Measured:
-        """Measure a trainer's policy in these episodes and the ``earlier`` ones."""
-        played = [*earlier, *(trainer.play_held_out(numbers) if numbers else ())]
+    def _play(
+        self,
+        name: str,
+        play: Callable[[range], list[Trajectory]],
+        share: float,
+        *,
+        first_seconds: float = 0.0,
+        watch: Callable[[Activity], None] | None = None,
+    ) -> list[Trajectory]:
+        """Let a player ``play`` in the phase ``name``, for a ``share`` of the time that is left.
+
+        Its first episodes may take ``first_seconds`` in any case.
+        """
+        done = 0
+
+        def play_batch(numbers: range) -> list[Trajectory]:
+            nonlocal done
+            played = play(numbers)
+            done = numbers.stop
+            return played
+
+        now = time.monotonic()
+        until = now + share * (self._end - now)
+        first_until = max(until, now + first_seconds)
+        with self._progress.phase(name, 0, self._playing, watch):
+            played = play_in_time(play_batch, self._playing, until=until, first_until=first_until)
         check_no_refusal(self._folder)
+        self._last_count = done
+        return played
+
+    def _play_result(self) -> _Measured:
+        """Measure the trained player, and let no other play more episodes than it did."""
+        play = self._trainer.play_held_out
+        played = self._play("evaluating the result", play, _RESULT_SHARE, first_seconds=math.inf)
+        self._playing = self._last_count
+        self._is_cut = self._playing < self._count
+        return self._measure(self._trainer, played)
+
+    def _measure(self, trainer: Trainer, played: Sequence[Trajectory]) -> _Measured:
+        """Measure a trainer's policy in the episodes ``played``, or without any by its losses."""
         _check_some_whole(played)
         if played:
             tasks = {
@@ -251,21 +315,26 @@ class Judge:
     def _has_played(self, player: str) -> bool:
         """Return whether a player's stored figures cover the verdict's episodes."""
         measured = self._stored.get(player, {}).values()
-        return any(len(values) >= self._count for part in measured for values in part.values())
+        return any(len(values) >= self._playing for part in measured for values in part.values())
 
     def _play_start(
-        self, trainer: Trainer, watch: Callable[[Activity], None] | None = None
+        self, trainer: Trainer, share: float, watch: Callable[[Activity], None] | None = None
     ) -> None:
         """Store the figures of an untrained ``trainer``; ``watch`` gets the counts of its turns."""
-        first = range(self._count)[:_FIRST]
-        with self._progress.phase("trying the start", 0, len(first), watch):
-            played = trainer.play_held_out(first)
-        _check_some_whole(played)
-        rest = range(len(first), self._count)
-        with self._progress.phase("evaluating the start", 0, len(rest), watch):
-            before = self._measure(trainer, rest, played)
+
+        def play(numbers: range) -> list[Trajectory]:
+            if numbers.start or len(numbers) <= FIRST_EPISODES:
+                return trainer.play_held_out(numbers)
+            played = trainer.play_held_out(numbers[:FIRST_EPISODES])
+            _check_some_whole(played)  # so that failures show within seconds
+            return played + trainer.play_held_out(numbers[FIRST_EPISODES:])
+
+        played = self._play(_START, play, share, first_seconds=GRACE_SECONDS, watch=watch)
+        if not self._last_count:
+            return
+        before = self._measure(trainer, played)
         if not trainer.has_frozen_model():
-            self._play_model_alone(trainer, "model_before")
+            self._play_model_alone(trainer, "model_before", share)
         self._write(before=before.figures)
 
     def _play_start_last(self) -> None:
@@ -275,25 +344,21 @@ class Judge:
             self._trainer.close()  # a game may have room for only one trainer's environments
             self._has_closed_trainer = True
             with rebuild(self._settings, kind) as untrained:
-                self._play_start(untrained)
+                self._play_start(untrained, _START_SHARE)
         elif kind.play_start is not Trainer.play_start:
-            with self._progress.phase("evaluating the start", 0, self._count):
-                played = self._trainer.play_start(range(self._count))
-            check_no_refusal(self._folder)
+            played = self._play(_START, self._trainer.play_start, 1.0, first_seconds=GRACE_SECONDS)
             _check_some_whole(played)
             if played:
                 self._stored["before"] = self._tabulate(played)
 
-    def _play_model_alone(self, trainer: Trainer, key: str) -> None:
+    def _play_model_alone(self, trainer: Trainer, key: str, share: float) -> None:
         """Store under ``key`` the figures of the language model without its search, if any.
 
         Those of a frozen model are also its figures before the training.
         """
         if type(trainer).play_model_alone is Trainer.play_model_alone:
             return
-        with self._progress.phase("evaluating the model alone", 0, self._count):
-            played = trainer.play_model_alone(range(self._count))
-        check_no_refusal(self._folder)
+        played = self._play("evaluating the model alone", trainer.play_model_alone, share)
         self._stored.pop(key, None)
         if any(episode.status != "failed" for episode in played):
             keys = ("model_before", key) if trainer.has_frozen_model() else (key,)
@@ -301,22 +366,18 @@ class Judge:
 
     def _play_warm_start(self) -> None:
         if getattr(self._settings, "warm_start", None):
-            with self._progress.phase("evaluating the warm start alone", 0, self._count):
-                played = self._trainer.play_warm_start(range(self._count))
+            play = self._trainer.play_warm_start
+            played = self._play("evaluating the warm start alone", play, _CONTROL_SHARE)
             _check_some_whole(played)
             self._stored["warm_start"] = self._tabulate(played)
 
     def _play_random(self) -> None:
         """Store the figures of random play, in the environments where it is defined."""
-        played: list[Trajectory] = []
-        games = list_games(self._trainer, self._settings)
-        with self._progress.phase("playing at random", 0, self._count * len(games)):
-            for game in games:
-                agent = _RandomPlayer()
-                first = self._play_game(agent, game, range(1))
-                # A reward function may read what only a model's episode has.
-                if agent.is_defined and not self._has_own_rewards:
-                    played += first + self._play_game(agent, game, range(1, self._count))
+        # A reward function may read what only a model's episode has.
+        games = [] if self._has_own_rewards else list_games(self._trainer, self._settings)
+        play = partial(self._play_control, [(_RandomPlayer(), game) for game in games])
+        played = self._play("playing at random", play, _CONTROL_SHARE, first_seconds=GRACE_SECONDS)
+        self._is_cut |= self._last_count < self._count
         self._write(random=self._tabulate(played))
 
     def _play_expert(self, verdict: Verdict, after: _Figures) -> _Figures:
@@ -329,14 +390,22 @@ class Judge:
             env = match_env(gained, game.env)  # a user's file may be spelled in another way
             if not env or not avoids_costs(after[env]):
                 continue
-            agent = _ExpertPlayer()
-            with self._progress.phase("letting the expert play", 0, self._count):
-                episodes = self._play_game(agent, game, range(1))
-                if agent.is_defined:
-                    episodes += self._play_game(agent, game, range(1, self._count))
-            if agent.is_defined and all(episode.status != "failed" for episode in episodes):
+            play = partial(self._play_control, [(_ExpertPlayer(), game)])
+            episodes = self._play("letting the expert play", play, 1.0)
+            if all(episode.status != "failed" for episode in episodes):
                 played += episodes
         return self._tabulate(played)
+
+    def _play_control(
+        self, players: Sequence[tuple[_RandomPlayer | _ExpertPlayer, Evaluation]], numbers: range
+    ) -> list[Trajectory]:
+        """Let each agent play its game, unless a first episode shows that it is not defined."""
+        played: list[Trajectory] = []
+        for agent, game in players:
+            first = self._play_game(agent, game, range(1)) if 0 in numbers else []
+            if agent.is_defined:
+                played += first + self._play_game(agent, game, numbers[len(first) :])
+        return played
 
     def _play_game(
         self, agent: RandomAgent | ExpertAgent, game: Evaluation, numbers: range
@@ -355,13 +424,15 @@ class Judge:
     def _list_limits(self, verdict: Verdict, played: Sequence[Trajectory]) -> Iterator[str]:
         """Yield what a reader must know about the figures."""
         yield from self._trainer.list_caveats()
+        if self._is_cut:
+            yield f"`minutes` left no time for all {self._count:,} episodes."
         columns = [*self._stored.get("before", {}).values(), *self._tabulate(played).values()]
         if unscored := sum(sum(player.get("unscored", ())) for player in columns):
             yield f"{unscored:,} episodes got no reply; their tasks are left out for all players."
         if failed := sum(episode.status == "failed" and is_scored(episode) for episode in played):
             yield f"{failed:,} episodes of the trained player failed and count as the worst."
-        if partial := sum("partial_list" in step.notes for e in played for step in e.steps):
-            yield f"In {partial:,} turns of the trained player, the list of commands took too long."
+        if lists := sum("partial_list" in step.notes for e in played for step in e.steps):
+            yield f"In {lists:,} turns of the trained player, the list of commands took too long."
         if clipped := sum(map(is_clipped, played)):
             yield (
                 f"{clipped:,} episodes scored below 0 or above the game's maximum (`_max_score`), "
@@ -382,7 +453,7 @@ class Judge:
                 f"{early:,} episodes were ended early by a limit, such as that on repeats. They "
                 "lack their later rewards and costs."
             )
-        if not all(comparison.random for comparison in verdict.comparisons):
+        if not (self._is_cut or all(comparison.random for comparison in verdict.comparisons)):
             cause = "with a reward function" if self._has_own_rewards else "without listed commands"
             yield f"Random play is not defined {cause}."
         unlearned = [c.env for c in verdict.comparisons if not (c.learned or c.was_solved)]

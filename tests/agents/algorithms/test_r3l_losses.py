@@ -1,6 +1,5 @@
 """R3L's options `retry_losses` and `train_win_reports`, and the figures on retries."""
 
-import json
 from dataclasses import replace
 
 import pytest
@@ -10,7 +9,7 @@ from pz_agents.algorithms import r3l
 from pz_agents.llm_rl.episode_metrics import episode_metrics
 from pz_agents.models import load_model
 from pz_agents.prompting import ZeroShot
-from pz_agents.training.metrics import describe_retries, step_line
+from pz_agents.training.metrics import step_line
 
 RETRYING = {"retry_losses": True, "fill_groups": True}
 
@@ -65,12 +64,3 @@ def test_copy_of_a_retry_is_no_episode():
 def test_step_line_shows_retries():
     line = step_line({**figures_of(play()), "seconds": 1.0})
     assert "retries/loss 1.00 improve 1.00" in line
-
-
-def test_summary_weighs_steps_by_their_retries(tmp_path):
-    lines = [
-        {"retries": 1, "improve": 1.0, "lost_attempts": 2, "retried_losses": 1},
-        {"retries": 3, "improve": 0.0, "lost_attempts": 3, "retried_losses": 3},
-    ]
-    (tmp_path / "metrics.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
-    assert describe_retries(tmp_path).startswith("retries: 4, 0.80 per lost attempt; 25% beat")

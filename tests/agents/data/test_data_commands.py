@@ -194,7 +194,7 @@ def test_eval_of_a_run_plays_its_own_rows(pz, tmp_path, monkeypatch):
     )
     sizes = "--steps 1 --set eval_episodes=2 --set verdict_episodes=0"
     said = pz(f"train --data qa.csv --model tiny --preset smoke {sizes} --out run").err
-    evaluate = said.partition("evaluate:    pz-agents ")[2].partition("\n")[0]
+    evaluate = said.partition("evaluate: pz-agents ")[2].partition("\n")[0]
     own = set(asked[-2:])
     asked.clear()
     assert json.loads(pz("eval --agent run -n 2 --json").out)["episodes"] == 2

@@ -24,7 +24,7 @@ from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
 from pz_agents.search.mcts import Planner, mix_prior
 from pz_agents.training import checkpoint
-from pz_agents.training.metrics import last_evaluation, read_metrics
+from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import UniZeroAgent
@@ -270,7 +270,6 @@ def test_evaluation_tells_the_halves_apart(tmp_path, guide):
     assert line["evaluator_step/llm_reward_mean"] == 4.0
     assert line["evaluator_step/wm_reward_mean"] < 4.0
     assert line["evaluator_step/reward_mean"] > line["evaluator_step/wm_reward_mean"]
-    assert "language model alone 4.00" in last_evaluation(tmp_path)
     kwargs = {"folder": str(tmp_path)}
     found = {
         mode: played_by(load_agent("priorzero", kwargs={**kwargs, "mode": mode}))

@@ -79,7 +79,7 @@ def test_success_is_shown_beside_partial_credit():
 @pytest.mark.parametrize(
     ("given", "episodes"),
     [
-        ({"preset": "smoke"}, 0),
+        ({"preset": "smoke"}, 8),
         ({"steps": 1}, 32),
         ({"algorithm": "unizero", "preset": "tasks"}, 120),
         ({"algorithm": "unizero", "preset": "frontier"}, 8),
@@ -212,11 +212,14 @@ def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(
     assert (first.step, policy.verdict.step, policy.verdict.learned) == (1, 5, True)
     assert played.before == first.comparisons[0].before
     show_result(longer, tmp_path, policy)
-    evaluation, *lines = capsys.readouterr().out.splitlines()
-    assert evaluation.startswith("evaluation at step 5")
+    printed = capsys.readouterr()
+    lines = printed.out.splitlines()
+    assert [line.partition(":")[0] for line in printed.err.splitlines()[-3:]] == [
+        *("watch", "compare", "train on")
+    ]
     assert lines[0].startswith("Verdict: it learned")
     assert [line.split()[0] for line in lines[1:]] == [
-        *("32", "before", "after", "random", "Method:", "verdict:", "policy:")
+        *("32", "before", "after", "random", "Method:", "policy:")
     ]
 
 

@@ -1,4 +1,4 @@
-"""Runs the Python lines that `train` has printed, and writes what they played to a JSON file."""
+"""Plays the run in `run` from Python, and writes what was played to a JSON file."""
 
 import json
 import os
@@ -8,18 +8,22 @@ from pathlib import Path
 import pz_agents
 import pz_envs
 from pz_agents.models.protocol import GenerateRequest
+from pz_agents.sdk.loading import BUILT_IN
+from pz_agents.training.own_code import find_own_code
 
 
-def is_played_alike_by_hand(printed, episode):
-    names = {"pz_agents": pz_agents, "pz_envs": pz_envs}
-    exec(printed["in Python"] + "\n" + printed["its game"], names)
-    names["obs"], names["info"] = names["env"].reset(seed=episode.env_seed)
+def is_played_alike_by_hand(settings, episode):
+    tools = settings.get("agent_kwargs", {}).get("tools")
+    agent = pz_agents.load_agent("run", kwargs={"tools": tools} if tools else {})
+    kwargs = {"purpose": "eval", "admissible_commands": True, **settings["env_kwargs"]}
+    env = pz_envs.make_env(settings["env"], **kwargs)
+    seen, info = env.reset(seed=episode.env_seed)
     expected = [*(step.observation for step in episode.steps[1:]), episode.final_observation]
     if episode.truncated == "stopped":  # the game never got the last action
         expected.pop()
     for observation in expected:
-        exec(printed["each turn"], names)
-        if names["obs"] != observation:
+        seen, *_, info = env.step(agent(seen, info))
+        if seen != observation:
             return False
     return True
 
@@ -41,14 +45,19 @@ def measure_transformers_gap(folder):
     return (log_probs - torch.tensor(reply.log_probs)).abs().max().item()
 
 
-printed, count = json.loads(sys.argv[1]), int(sys.argv[2])
-result = eval(printed["its score"].removeprefix("print(")[:-2] + f", episodes={count})")
+settings = json.loads(Path("run/config.json").read_text())
+agent = "zeroshot" if settings["algorithm"] == "learn" else settings.get("agent", "zeroshot")
+is_loadable = agent in BUILT_IN and not settings.get("datasets")
+named = {"env": settings["env"]} if settings.get("envs") else {}
+if not (agent in BUILT_IN or find_own_code(agent, "run")):
+    named["agent"] = agent
+result = pz_agents.evaluate("run", episodes=int(sys.argv[1]), **named)
 episodes = sorted(result.episodes, key=lambda episode: int(episode.key))
 played = {
     "metrics": result.metrics,
     "rewards": [episode.reward for episode in episodes],
     "actions": [[step.action for step in episode.steps] for episode in episodes],
-    "is_alike": "each turn" not in printed or is_played_alike_by_hand(printed, episodes[0]),
+    "is_alike": not is_loadable or is_played_alike_by_hand(settings, episodes[0]),
     "transformers_gaps": [
         measure_transformers_gap(file.parent) for file in Path("run/policy").rglob("tokenizer.json")
     ],

@@ -26,7 +26,7 @@ from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.runtime import open_runtime
 from pz_agents.sdk.check import check_agent
 from pz_agents.training import checkpoint
-from pz_agents.training.metrics import last_evaluation, read_metrics
+from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.worldmodel.learner import WorldModelLearner
 from tests.support.house import HOUSE, House
@@ -273,7 +273,7 @@ def test_a_monitor_shows_the_names_of_the_public_code(tmp_path, formed):
 
 def test_what_was_trained_is_played_by_each_half_and_both(tmp_path, formed):
     policy = train(settings(formed, steps=1, eval_episodes=2), tmp_path)
-    assert "language model alone" in last_evaluation(tmp_path)
+    assert "evaluator_step/llm_reward_mean" in read_metrics(tmp_path / "metrics.jsonl")[-1]
     for mode in ("both", "wm", "llm"):
         agent = PriorZeroAgent(folder=str(policy), mode=mode, slots=3)
         check_agent(agent, make_env=lambda env_id: House())
