@@ -340,7 +340,7 @@ def headline_cell(
 def _list_variant_notes(row: Row, column: Environment) -> Iterator[str]:
     """Yield what ran in a column, as far as the row's name would suggest something else."""
     variant = dict(row.variants).get(column.name, "")
-    if variant not in row.name and row.name.startswith(row.algorithm):
+    if variant not in row.name and row.name.casefold().startswith(row.algorithm):
         yield variant.removeprefix(f"{row.algorithm} ")
     if (no_search := dict(row.no_search).get(column.name, "")) not in row.name:
         yield no_search
