@@ -172,6 +172,10 @@ def train(
         typer.Option("--from", metavar="RUN", help="Begin with what a finished run has learned."),
     ] = None,
     steps: Annotated[int | None, typer.Option(help="Number of training steps.", min=1)] = None,
+    minutes: Annotated[
+        float | None,
+        typer.Option(min=0, help="End after so much wall time. 0 ends a stopped run where it is."),
+    ] = None,
     epochs: Annotated[
         float | None, typer.Option(help="Passes over the data, in place of steps.")
     ] = None,
@@ -224,6 +228,9 @@ def train(
     Begin with --preset recommended. Settings come from presets, then --config, then the other
     options, then --set; the last wins.
     """
+    from pz_agents.runtime.deadline import start_clock
+
+    context.with_resource(start_clock())
     show_wait("loading the libraries, and choosing the settings")
     from pz_agents.algorithms import find_trainer
     from pz_agents.commands.start_check import check_start
@@ -271,7 +278,7 @@ def train(
                 check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
             typer.echo(_start_line(chosen, folder), err=True)
             is_asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
-            if is_asked and _begins_anew(folder, chosen.steps):
+            if is_asked and chosen.minutes != 0 and _begins_anew(folder, chosen.steps):
                 resume = "never"  # so nothing is kept of the stored run's settings
                 chosen, _ = choose_settings({**context.params, "resume": resume}, folder, from_run)
                 chosen = place(chosen)

@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 
 from pz_agents.models import is_named, model_folder, starting_model
+from pz_agents.models.files.adapter_base import BASE_MODEL
 from pz_agents.training import checkpoint
 from pz_agents.training.run_folder import is_run_folder
 from pz_envs._caching import build_once
@@ -23,7 +24,7 @@ _LEVELS = 4
 def keep_base_model(spec: str, run: Path) -> str:
     """Return ``spec``, with the run's own copy in place of a model of another run."""
     name, mark, arguments = spec.partition("?")
-    path, kept = Path(name).expanduser().resolve(), run.resolve() / checkpoint.BASE_MODEL
+    path, kept = Path(name).expanduser().resolve(), run.resolve() / BASE_MODEL
     if is_named(name) or not path.is_dir() or path.is_relative_to(run.resolve()):
         return spec
     if not any(map(is_run_folder, (path, *path.parents[:_LEVELS]))):
@@ -41,7 +42,7 @@ def keep_base_model(spec: str, run: Path) -> str:
 def drop_unused_base_model(run: Path) -> None:
     """Delete the base model of a run without a checkpoint: it may begin with another one now."""
     if not checkpoint.steps_in(run / "checkpoints"):
-        shutil.rmtree(run / checkpoint.BASE_MODEL, ignore_errors=True)
+        shutil.rmtree(run / BASE_MODEL, ignore_errors=True)
 
 
 def _link_file(source: str, target: str) -> None:

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pz_agents.models.files.adapter_base import BASE_MODEL
 from pz_agents.rollout.store import check_store_format
 from pz_agents.training._run_files import check_json_format, read_json, write_json
 from pz_envs._formats import FORMAT_KEY, check_format
@@ -39,9 +40,6 @@ _KEEP_PUBLISHED = 2
 _DIGESTS = ".digests.json"
 FRESH_MODEL = "fresh-model"
 """The folder in a run of `recipe:fresh` with the model that it began with."""
-
-BASE_MODEL = "base-model"
-"""The folder in a run with the model of another run that it began with."""
 
 _RUN_FILES = (
     *("checkpoints", "logs", "policy", "weights", "tensorboard", "wandb", "trackio"),

@@ -7,10 +7,13 @@ from pathlib import Path
 
 from pz_agents.errors import WrongModelError
 from pz_agents.models.files.commits import HUB_SPEC, HubModel, read_commits, write_commits
-from pz_agents.models.files.folders import ADAPTER_CONFIG, read_config
+from pz_agents.models.files.folders import ADAPTER_CONFIG, is_run, read_config
 from pz_agents.models.files.hub import hub_folder, parse_own_snapshot
 
 BASE_KEY = "base_model_name_or_path"
+
+BASE_MODEL = "base-model"
+"""The folder in a run with the model of another run that it began with."""
 
 
 def read_base(adapter: Path, *, download: bool = True) -> str:
@@ -23,6 +26,9 @@ def read_base(adapter: Path, *, download: bool = True) -> str:
     """
     config = read_config(adapter / ADAPTER_CONFIG)
     base, revision = str(config.get(BASE_KEY) or ""), str(config.get("revision") or "main")
+    if Path(base).name == BASE_MODEL and Path(base).is_absolute():  # its run may have moved
+        copies = (run / BASE_MODEL for run in adapter.resolve().parents if is_run(run))
+        return str(next(filter(Path.is_dir, copies), base))
     model = HubModel(base, revision)
     if revision == "main" or not HUB_SPEC.fullmatch(str(model)) or Path(base).is_dir():
         return base

@@ -420,7 +420,7 @@ def compare(
         *(env, start, end, chance, measure, lead("before", measure), lead("random", measure)),
         tasks=count,
         trained_tasks=trained_tasks,
-        samples=len(set(clusters)) or end[measure].episodes,
+        samples=min(len(set(clusters)) or end[measure].episodes, (start or end)[measure].episodes),
         success_change=lead("before", "success") if "success" in after else None,
         shares=shares,
         episodes_needed=needed,

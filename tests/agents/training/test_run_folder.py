@@ -38,7 +38,7 @@ def test_adapter_keeps_its_base_when_the_first_run_changes(tmp_path, no_plots):
         pz_agents.train(**RUN, model="tiny", out=first)
     pz_agents.train(**RUN, from_run=first.parent, lora_rank=2, out=tmp_path / "second")
     shutil.rmtree(first.parent)
-    moved = tmp_path / "second"
+    moved = (tmp_path / "second").rename(tmp_path / "moved")
     assert read_base(moved / "policy") == str(moved / "base-model")
     assert (moved / "base-model/model.safetensors").read_bytes() == weights
     pz_agents.load_model(str(moved))
