@@ -46,6 +46,7 @@ _ROWS, _ROW_TOKENS, _TIMED_UPDATES = 8, 512, 3
 _RUN: dict[str, Any] = {
     "env": "pz/NumberLine-v0",
     "steps": 2,
+    "verdict_episodes": 0,
     "groups_per_step": 2,
     "group_size": 4,
     "max_turns": 1,

@@ -291,8 +291,7 @@ def test_training_ends_with_a_policy_that_can_be_evaluated(run, micro, tmp_path)
     )  # fmt: skip
     done = run(*arguments)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.startswith("Verdict: ")
-    assert done.stdout.endswith(f"\npolicy: {out / 'policy'}\n")
+    assert done.stdout == f"policy: {out / 'policy'}\n"
     assert "step 2/2 | reward" in done.stderr
     assert "usable 0/1" in done.stderr
     again = run(*arguments)
