@@ -14,6 +14,7 @@ import functools
 import inspect
 import logging
 import os
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
@@ -157,7 +158,7 @@ def construct_agent(
     """Return the agent of ``load_agent``, without a memory that was stored with ``model``."""
     target = load_object(spec)
     arguments = dict(kwargs or {})
-    if "files" in arguments and not (_is_factory(target) and "files" in list_parameters(target)):
+    if "files" in arguments and not _takes_files(target):
         check_files(arguments.pop("files"))  # it only tells a table which files to watch
     if _is_factory(target):
         agent = _construct(spec, target, model, arguments)
@@ -422,6 +423,12 @@ def _is_factory(target: Any) -> bool:
     return inspect.isclass(inner) or (inspect.isroutine(inner) and not _is_plain(target))
 
 
+def _takes_files(target: Any) -> bool:
+    """Return whether the class or factory of an agent has an argument ``files`` of its own."""
+    parameters = list_parameters(target).values() if _is_factory(target) else ()
+    return any(item.name == "files" or item.kind is item.VAR_KEYWORD for item in parameters)
+
+
 def _is_plain(function: Callable[..., Any]) -> bool:
     """Return whether a function is an agent itself: two required parameters, none the model."""
     required = _required(function)
@@ -483,8 +490,8 @@ def _construct(
 def _check_act(spec: str, agent: Any) -> None:
     if _is_algorithm(agent):
         raise WrongAgentError(
-            f"{spec} is an algorithm, not an agent. Train it: pz-agents train --algorithm {spec} "
-            "--env ID --preset recommended; then play with the result: --model RUN"
+            f"{spec} is an algorithm, not an agent. Train it: pz-agents train --algorithm "
+            f"{shlex.quote(spec)} --env ID --preset recommended; then play with the result: --model RUN"
         )
     act = getattr(agent, "act", None)
     if not callable(act):

@@ -8,7 +8,6 @@ its own, and ends as any Python program does, which flushes the user's files.
 from __future__ import annotations
 
 import contextlib
-import gc
 import importlib
 import os
 import select
@@ -44,7 +43,6 @@ def serve(connection: socket.socket) -> int:
     for module in _PRELOADED:
         importlib.import_module(module)
     code_version()  # cached
-    gc.freeze()
     server = os.getpid()
     while True:
         folder, variables = receive(connection)

@@ -17,6 +17,7 @@ import json
 import lzma
 import os
 import re
+import shlex
 import tarfile
 import zipfile
 import zlib
@@ -440,5 +441,5 @@ def _read_piece(cached: Path, position: int) -> bytes:
     except (OSError, ValueError, zlib.error) as error:
         raise DataError(
             f"the cached ALFWorld games in {cached} cannot be read ({error}). "
-            f"Remove the file and start again: rm {cached}"
+            f"Remove the file and start again: {shlex.join(['rm', str(cached)])}"
         ) from error

@@ -14,6 +14,7 @@ import gzip
 import hashlib
 import json
 import logging
+import shlex
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
@@ -88,7 +89,7 @@ def open_shop(source: str, num_products: int | None) -> Shop:
                 f"{source} is a shop folder and has its number of products; leave num_products out,"
                 " or import again: pz-envs data import-webshop SOURCE TARGET --num-products N"
             )
-        again = f"Make it again: pz-envs data import-webshop SOURCE {folder}"
+        again = f"Make it again: pz-envs data import-webshop SOURCE {shlex.quote(str(folder))}"
         return _open_folder(folder.resolve(), again)
     if not folder.is_dir():
         raise DataError(

@@ -127,7 +127,7 @@ def test_suite_and_tables_are_written_under_the_suites_lock(monkeypatch):
     monkeypatch.setattr("pz_bench.report.list_missing_letters", lambda board: [])
     monkeypatch.setattr(runner, "run_jobs", lambda *args, **kwargs: None)
     main(["run", "-a", "random", "-e", GAME, "--json"])
-    assert held == [True, True]
+    assert held == [False, True, True]  # the first only reads the table's episodes
 
 
 def test_allowance_follows_the_bills_of_its_own_matrix():
