@@ -56,7 +56,8 @@ def findings(board: Leaderboard) -> list[str]:
         _below_random(board),
         missing(board),
     )
-    return list(filter(None, sentences)) or ["This table has only rows without a rank."]
+    otherwise = "This table has only rows without a rank." if board.rows else "This table is empty."
+    return list(filter(None, sentences)) or [otherwise]
 
 
 def seeds_note(board: Leaderboard) -> str:
