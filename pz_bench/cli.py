@@ -23,7 +23,6 @@ import typer
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
-from pz_agents.training.full_disk import explain_full_disk
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
 from pz_bench.commands.options import examples
@@ -283,6 +282,7 @@ def add(
     from pz_bench.matrix.published_table import keep_other_rows, open_table, swap_rows
     from pz_bench.report.own_files import check_table_files
     from pz_bench.store.files import reuse_parsed_files
+    from pz_bench.store.suites import read_suite
 
     context.with_resource(reuse_parsed_files())  # each step reads all published cells
     agent, model = adding.read_player(agent, model)
@@ -304,6 +304,9 @@ def add(
             row.selection, runs, console, warn, workers=jobs, retry_failed=retry_failed,
             fresh=fresh or (),
         )  # fmt: skip
+    listed_rows = {cell.row_label for cell in read_suite(runs, suite.name).cells}
+    if row.aside and row.label not in listed_rows:  # the new row could not start
+        swap_rows(runs, suite.name, row.label, row.aside)
     lines, written, problems = write_table(
         runs, suite.name, row.label, out, show=not as_json, details=details
     )
@@ -653,25 +656,31 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     before = signal.signal(signal.SIGTERM, terminate)
     try:
-        with explain_full_disk("the results"):
-            app(args=name_the_matrix(words), prog_name="pz-bench")
+        app(args=name_the_matrix(words), prog_name="pz-bench")
     except SystemExit as end:
         if end.code == INTERRUPTED:
             say("interrupted; the same command goes on from here", err=True)
             return TERMINATED if terminated else INTERRUPTED
         return end.code if isinstance(end.code, int) else OK
     except Exception as error:  # the process ends here; importing our errors costs time
-        from pz_agents.errors import AgentError, ModelError
-        from pz_envs.errors import ConfigError, PzError
-
-        if not isinstance(error, PzError):
-            raise
-        say(f"pz-bench: {error}", err=True)
-        wrong = isinstance(error, ConfigError | AgentError | ModelError)
-        return USAGE if wrong else FAILED
+        return _report_error(error)
     finally:
         signal.signal(signal.SIGTERM, before)
     return OK
+
+
+def _report_error(error: Exception) -> int:
+    """Print an error of pz's, or a full disk, and return its exit code; raise any other again."""
+    from pz_agents.errors import AgentError, ModelError
+    from pz_agents.training.full_disk import explain_full_disk
+    from pz_envs.errors import ConfigError, PzError
+
+    try:
+        with explain_full_disk("the results"):
+            raise error
+    except PzError as known:
+        say(f"pz-bench: {known}", err=True)
+        return USAGE if isinstance(known, ConfigError | AgentError | ModelError) else FAILED
 
 
 def name_the_matrix(words: Sequence[str]) -> list[str]:

@@ -47,7 +47,13 @@ def table_key(spec: CellSpec) -> tuple[str, str, str, int]:
     return spec.player, model, short_name(spec.env), spec.seed
 
 
-def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = ()) -> None:
+def explain_changes(
+    runs: Path,
+    jobs: Sequence[Job],
+    listed: Collection[str] = (),
+    *,
+    table: Collection[str] | None = None,
+) -> None:
     """Set ``changed`` of each pending job that follows a cell with another id.
 
     That cell is finished, or its training has a checkpoint.
@@ -58,6 +64,7 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
         listed: ids of the cells that the same matrix had when it last ran. A job follows one of
             these even if its arguments differ; it follows another finished cell only if they are
             equal.
+        table: ids of the cells in the jobs' table. If given, no other finished cell is followed.
 
     Raises:
         NewerFormatError: a cell is from a later release.
@@ -67,6 +74,8 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
         return
     stored: dict[tuple[str, str, str, int], list[store.CellResult]] = {}
     for cell in read_cells(runs, skipped={job.id for job in jobs}):
+        if cell.status == "done" and table is not None and cell.id not in table:
+            continue
         if cell.status == "done" or _has_begun_training(store.cell_folder(runs, cell.id)):
             stored.setdefault(table_key(cell.spec), []).append(cell)
     files = FileChanges(runs)

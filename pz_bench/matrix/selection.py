@@ -189,10 +189,12 @@ class Selection:
         jobs.sort(key=lambda job: not job.is_first)
         runner.renew(jobs, fresh)
         protocols.refuse_stand_ins(self.matrix, jobs)
-        suite = None if self.by_hand else find_suite(runs, self.matrix.name)
-        listed: Sequence[store.SuiteCell] = suite.cells if suite else ()
+        suite = find_suite(runs, self.matrix.name)
+        in_table: Sequence[store.SuiteCell] = suite.cells if suite else ()
+        listed = () if self.by_hand else in_table
         protocols.check_same_prompts(runs, jobs, listed)
-        explain_changes(runs, jobs, {cell.id for cell in listed if not cell.added})
+        of_matrix = {cell.id for cell in listed if not cell.added}
+        explain_changes(runs, jobs, of_matrix, table={cell.id for cell in in_table})
         return jobs
 
 

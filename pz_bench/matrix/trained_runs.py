@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -72,13 +73,15 @@ def tasks_of_runs(agents: Sequence[str], *, plays_all: bool, as_run: bool) -> li
         if plays_all:
             record = record.with_finite_tasks()
         if record.files:
-            raise ConfigError(f"{run} learned from a file. Name it: --data {min(record.files)}")
+            option = shlex.join(["--data", min(record.files)])
+            raise ConfigError(f"{run} learned from a file. Name it: {option}")
         for name, play in record.environments.items():
             alone = record.model_copy(update={"environments": {name: play}})
             try:
                 env = default_env(alone, run)
             except ConfigError:
-                raise ConfigError(f"name the environment of {run}: -e {name}") from None
+                option = shlex.join(["-e", name])
+                raise ConfigError(f"name the environment of {run}: {option}") from None
             row = {"environments": [env], "env_kwargs": dict(play.env_kwargs)}
             if not any(row.items() <= other.items() for other in rows):
                 has_own_limit = as_run or settings.get("as_run")  # `as_run.py` sets each run's

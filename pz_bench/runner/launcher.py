@@ -91,7 +91,8 @@ class Launcher:
             except LostError:
                 child.kill()
                 child = None
-        if child is None and not stays and not job.need.gpus and self._forks:
+        is_alone = child is None and not stays and group not in (_WITH_TORCH, _WITHOUT_TORCH)
+        if is_alone and not job.need.gpus and self._forks:
             return self._fork(folder, job)
         child = child or start_cell(folder, stays=stays, environment=visible_gpus(job))
         return _StayingProcess(child, partial(self._keep, group, cells + 1)) if stays else child

@@ -251,8 +251,7 @@ def test_a_game_without_its_story_is_listed_as_not_run_beside_the_rest(here, cap
     assert "pz-envs data get jericho/detective.z5" in printed.err
     only = ["run", "-a", "random", "-n", "2", "-e", "pz/Detective-v0", "--suite", "alone"]
     assert main(only) == 3
-    (result,) = store.load_suite(here / "runs", "alone")
-    assert (result.status, result.episodes) == ("not_run", ())
+    assert store.load_suite(here / "runs", "alone") == []
     assert main(["report", "--check"]) == 0
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pz_bench import store
+from pz_bench import report, store
 from pz_bench.cli import main
 from pz_bench.stats import differences, intervals
 from pz_bench.store import pack
@@ -192,3 +192,16 @@ def test_agent_with_a_compiled_library_ignores_notes_and_tables(option, watched,
         capsys.readouterr()
         assert bench(command) == 0
         assert ("nothing to do" not in capsys.readouterr().out) == (name in watched)
+
+
+def test_only_a_result_of_the_same_table_is_said_to_be_measured_again(capsys):
+    assert bench(f"run -a random -e {LINE} -n 1 --suite a") == 0
+    assert bench(f"plan -a random -e {LINE} -n 2 --suite b") == 0
+    assert "measured again" not in capsys.readouterr().err
+    assert bench(f"plan -a random -e {LINE} -n 2 --suite a") == 0
+    assert "measured again" in capsys.readouterr().err
+
+
+def test_label_does_not_repeat_a_name(make_cell):
+    board = report.build([make_cell("grpo", LINE, [1, 0], model="/runs/grpo/policy")], "s")
+    assert [row.label for row in board.rows] == ["grpo"]

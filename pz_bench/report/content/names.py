@@ -392,7 +392,7 @@ def _split_player(
         name = cell.spec.run_method or with_folders(cell, name, cell.spec.algorithm)
         if canonical(cell.spec.train) in helped:
             name += " (expert reflector)"
-        return f"{name} · {model}" if model else name
+        return f"{name} · {model}" if model and model != name else name
 
     def kind_of(cell: CellResult) -> str:
         return canonical([cell.spec.method, canonical(cell.spec.train) in helped])
