@@ -52,9 +52,8 @@ def define_scores(board: Leaderboard) -> list[str]:
 
 def _statistics(board: Leaderboard) -> list[str]:
     return [
-        "All rows and seeds of an environment play the same instances. A task that came up again "
-        "by accident is one instance. With a weighted draw, as a user's game may have, each draw "
-        "counts. A task's draws are one cluster, and so are ALFWorld's games of one configuration.",
+        "All rows and seeds of an environment play the same instances. A task's episodes are "
+        "one cluster, and so are ALFWorld's games of one configuration.",
         "Scores of 0 or 1 have Wilson intervals, with the trials divided by the design effect. "
         f"Other means have a bootstrap over seeds and clusters ({board.resamples} replicates), and "
         "a trained row in a single game has Student's interval over its seeds.",

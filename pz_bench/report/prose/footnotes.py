@@ -135,7 +135,8 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     routes = [*dict.fromkeys(board.short_names[s.environment] for s in shown if s.learned_route)]
     route_games = listed(routes, "games") if routes else ""
     tables = map(board.select, board.parts) if board.parts else [board]
-    other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
+    places = (place for remark in remarks for place in remark.places)
+    other_defaults = [*dict.fromkeys(board.row_names[row] for row, name in places if name in names)]
     texts = (
         (seeds_note(board), any(score.seeds_needed for score in shown)),
         (
@@ -170,7 +171,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     )
     shown_marks = [text for text, applies in texts if text and applies]
     if other_defaults:
-        shown_marks.append(f"{OTHER_DEFAULTS.capitalize()}: {name_places(board, other_defaults)}.")
+        shown_marks.append(f"{OTHER_DEFAULTS.capitalize()}: {listed(other_defaults, 'rows')}.")
     return shown_marks
 
 
@@ -256,18 +257,11 @@ def _stopped_expert(board: Leaderboard) -> str:
 
 
 def _sample_sizes(board: Leaderboard) -> Iterator[str]:
-    """Yield on how many tasks and seeds the numbers stand, and where turn limits differ."""
+    """Yield on how many tasks and seeds the numbers stand."""
     if not board.in_points and (tasks := _by_environment(board, lambda score: score.tasks)):
         yield f"Different tasks played: {tasks}."
     if seeds := [len(score.seeds) for row in board.rows for score in row.scores if score.seeds]:
         yield f"Seeds: {number_range(seeds)}."
-    uneven = [
-        column.heading
-        for column in board.environments
-        if len({score.max_turns for _, score in board.results(column) if score.episodes}) > 1
-    ]
-    if uneven:
-        yield f"Rows had different turn limits on {listed(uneven, 'environments')}."
 
 
 def _by_environment(board: Leaderboard, count: Callable[[Score], int]) -> str:
@@ -396,14 +390,6 @@ def _cut_short(board: Leaderboard) -> list[str]:
         ("replies that reached max_new_tokens", lambda score: score.cut_replies or 0.0),
         ("episodes that reached max_tokens", lambda score: dict(score.truncated).get("tokens", 0)),
         ("episodes that reached max_seconds", lambda score: dict(score.truncated).get("time", 0)),
-        (
-            "episodes that reached max_repeats",
-            lambda score: dict(score.truncated).get("repeats", 0),
-        ),
-        (
-            "episodes that reached max_invalid_streak",
-            lambda score: dict(score.truncated).get("invalid", 0),
-        ),
     )
     short = board.short_names
     sentences = []
