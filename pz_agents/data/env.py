@@ -39,6 +39,7 @@ class _QuestionEnv(TextEnv):
         super().__init__(**kwargs)
         self._default_instruction = instruction
         self._answers: tuple[str, ...] = ()
+        self._wrong: tuple[str, ...] = ()
         self._question = ""
 
     def step(self, action: str) -> tuple[str, float, bool, bool, Info]:
@@ -68,7 +69,7 @@ class _QuestionEnv(TextEnv):
 
     def _ask(self, question: layouts.Question, name: str) -> Outcome:
         self._answers, self._task_id = question.answers, name
-        self._question = question.text
+        self._question, self._wrong = question.text, question.wrong
         self._instruction = question.system or self._default_instruction
         self._max_score = float(bool(question.answers))  # with 0, no success is reported
         return Outcome(question.text, 0.0)
@@ -77,7 +78,8 @@ class _QuestionEnv(TextEnv):
         verdicts = [grade_answer(gold, command, self._question) for gold in self._answers]
         if {verdict.how for verdict in verdicts} == {"unclear"}:
             return Outcome(UNCLEAR, 0.0, terminated=True, valid=False)
-        right = any(verdict.right for verdict in verdicts)
+        is_wrong_option = " ".join(command.split()) in self._wrong
+        right = any(verdict.right for verdict in verdicts) and not is_wrong_option
         return Outcome("", float(right), float(right), terminated=True, success=right)
 
     def _unreadable(self, last: Outcome, complaint: str) -> Outcome:
@@ -96,6 +98,7 @@ class Questions(_QuestionEnv):
         output: the column with the answer; None tries the usual names.
         skip: how many rows that cannot be read are skipped.
         join_columns: show a question with its row's passage and options.
+        strict_splits: train only on what is named `train`; see ``DataSource``.
         instruction: what the model is told where a row has no system text.
         needs_answers: False takes rows without an answer, for an agent that returns rewards.
         reply_format: see ``TextEnv``.
@@ -115,6 +118,7 @@ class Questions(_QuestionEnv):
         output: str | None = None,
         skip: int = 0,
         join_columns: bool = True,
+        strict_splits: bool = True,
         instruction: str = INSTRUCTION,
         needs_answers: bool = True,
         reply_format: ReplyFormat = "auto",
@@ -129,6 +133,7 @@ class Questions(_QuestionEnv):
                 "output": output,
                 "skip": skip,
                 "join_columns": join_columns,
+                "strict_splits": strict_splits,
             }
         )
         table, selection = select_rows(self._source, split, "grade" if needs_answers else "ask")
@@ -156,7 +161,7 @@ def make_source(arguments: Mapping[str, Any]) -> DataSource:
     """
     if arguments.get("path") is None:
         raise ConfigError("Questions needs its file as the argument `path`, or as --data FILE")
-    names = ("input", "output", "skip", "join_columns")
+    names = ("input", "output", "skip", "join_columns", "strict_splits")
     given = {name: arguments[name] for name in names if name in arguments}
     values = {**given, "path": str(arguments["path"]), "split": "both"}
     return parse_settings(DataSource, values, "the data set")

@@ -61,15 +61,6 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
     run = read_run(model)
     if selection.total and any(_trains_on_all(entry, path) for entry in run.get("datasets") or ()):
         lines.append(f"{model} was trained on all of {path}, so the score is on training data")
-    stored = run.get("datasets") or ()
-    if any(not entry.get("join_columns", True) for entry in stored) and source.join_columns:
-        unjoined = source.model_copy(update={"join_columns": False})
-        with contextlib.suppress(DataError):
-            if select_rows(unjoined, split, purpose)[0].keys != table.keys:
-                lines.append(
-                    f"{model} was trained without passages and options, on another split, so the "
-                    "score may be on training data. For its own: --env-set join_columns=false"
-                )
     if purpose == "imitate":
         lines += [
             *table.skipped.lines(),
@@ -78,6 +69,28 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
         chats = Mixture([source], 0, once=True, purpose=purpose, split=split)
         return EvaluationPlan(lines, chats)
     return EvaluationPlan(lines, None)
+
+
+def find_stored_reading(
+    run: Mapping[str, Any], path: str, columns: Mapping[str, Any]
+) -> dict[str, bool]:
+    """Return the arguments with which ``path``, a file of ``run``, has that run's held-out rows."""
+    reading = {
+        name: False
+        for name in ("join_columns", "strict_splits")
+        if any(entry.get(name) is False for entry in run.get("datasets") or ())
+    }
+    with contextlib.suppress(DataError):
+        if not reading or _list_held_out(path, columns) == _list_held_out(
+            path, {**columns, **reading}
+        ):
+            return {}
+    return reading
+
+
+def _list_held_out(path: str, arguments: Mapping[str, Any]) -> list[bytes]:
+    selection = select_rows(make_source({**arguments, "path": path}), "test")[1]
+    return [entry.packed for entry in selection.items]
 
 
 def read_run(model: str | None) -> Mapping[str, Any]:

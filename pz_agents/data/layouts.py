@@ -13,7 +13,7 @@ from typing import Any
 from pz_agents.data.settings import DataSource
 from pz_envs._records import questions
 from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS, read_answers
-from pz_envs._records.columns import Columns, empty_column, is_empty, read_text
+from pz_envs._records.columns import QUESTION_COLUMNS, Columns, empty_column, is_empty, read_text
 from pz_envs._records.messages import (
     REASONING_FIELDS,
     Message,
@@ -22,9 +22,10 @@ from pz_envs._records.messages import (
     read_tools,
     refuse_media,
 )
+from pz_envs._records.options import LABEL_COLUMNS, OPTION_COLUMNS, Options, peek_options
 from pz_envs._records.record import RowError, excerpt
 from pz_envs._records.tables import DoubtfulCell
-from pz_envs._records.task_parts import LABEL_COLUMNS, note_left_out, peek_options
+from pz_envs._records.task_parts import note_left_out
 from pz_envs.mathqa._answers import describe_answers, final_answer
 
 _WHOLE_CHAT = "the row is a whole chat, which only `--algorithm sft` learns from"
@@ -69,6 +70,7 @@ class Question:
     system: the row's system text; may be empty.
     text: what is asked, with any earlier turns written into it.
     answers: the gold answers, any of which pays; none if the row has no answer.
+    wrong: the replies that name a wrong option. They never pay, however like a gold answer.
     """
 
     layout: str
@@ -76,6 +78,7 @@ class Question:
     system: str
     text: str
     answers: tuple[str, ...]
+    wrong: tuple[str, ...] = ()
 
     @property
     def has_history(self) -> bool:
@@ -87,7 +90,7 @@ def holds_chat(columns: Columns, source: DataSource) -> bool:
     """Return whether a row is a whole chat. Columns that the settings name come first."""
     if source.input != "prompt":
         return False
-    if source.output is not None and columns.first(questions.QUESTION_COLUMNS)[0]:
+    if source.output is not None and columns.first(QUESTION_COLUMNS)[0]:
         return False
     return bool(_find_chat(columns)[0])
 
@@ -142,7 +145,7 @@ def _refuse_media(columns: Columns, source: DataSource) -> None:
 def _read_prompt(columns: Columns, source: DataSource) -> tuple[str, list[Message]]:
     output = source.output and columns.resolve(source.output, "output")
     if source.input == "prompt":
-        present = [name for name in questions.QUESTION_COLUMNS if name in columns]
+        present = [name for name in QUESTION_COLUMNS if name in columns]
         # Beside a question, `input` adds to it, and cannot stand in for an empty one.
         names = [name for name in present if name != "input" or name == present[0]]
         name, messages = questions.read_prompt(columns, names, output)
@@ -169,7 +172,8 @@ def _read_reply(
 ) -> tuple[str, list[Message]]:
     """Return the column with the reply and its messages; ("", []) if the row has no such column."""
     names: tuple[str, ...] = (*REPLY_COLUMNS, *ANSWER_COLUMNS)
-    if peek_options(columns, None) is not None:
+    options = peek_options(columns, source.output and columns.resolve(source.output, "output"))
+    if options is not None:
         names += LABEL_COLUMNS
     if source.output is not None:
         names = (columns.resolve(source.output, "output"),)
@@ -184,6 +188,9 @@ def _read_reply(
         return name, read_messages(value, name)
     is_nested = isinstance(value, list | dict | DoubtfulCell)
     text = read_answers(value, name)[0] if is_nested else read_text(value, name)
+    is_shown = source.input == "prompt" or any(key in source.input for key in OPTION_COLUMNS)
+    if isinstance(options, Options) and is_shown and columns.for_split:
+        text = options.letter_of.get(text, text)
     reply = {"role": "assistant", "content": text}
     thought_name, thought = columns.first(REASONING_FIELDS)
     if thought is not None:
@@ -241,23 +248,25 @@ def read_question(columns: Columns, source: DataSource, *, needs_answer: bool) -
         raise WholeChatError(_WHOLE_CHAT)
     system, text = questions.flatten_prompt(prompt)
     try:
-        answer_name, answers = _read_answers(columns, source, reply, text, needs_answer)
+        gold = _read_answers(columns, source, reply, text, needs_answer)
     except RowError:
         if needs_answer or source.output is not None:
             raise
-        answer_name, answers = "", ()
+        gold = questions.Gold()
     note_left_out(columns, name, messages)
-    return Question(_name_layout([name, answer_name]), prompt, system, text, answers)
+    layout = _name_layout([name, gold.column])
+    return Question(layout, prompt, system, text, gold.answers, gold.wrong)
 
 
 def _read_answers(
     columns: Columns, source: DataSource, reply: Message | None, shown: str, needs_answer: bool
-) -> tuple[str, tuple[str, ...]]:
+) -> questions.Gold:
     output = source.output and columns.resolve(source.output, "output")
     if not output and reply is None and "prompt" in columns and (chat := _find_chat(columns))[0]:
         replies = (m for m in read_messages(chat[1], chat[0]) if m["role"] == "assistant")
         reply = next(replies, None)
-    name, texts = questions.read_gold(columns, reply, output, shown)
+    gold = questions.read_gold(columns, reply, output, shown)
+    name, texts = gold.column, gold.answers
     if not name:
         raise RowError(
             f"nothing pays for replies: no column has the answer. {columns.present()}. "
@@ -268,7 +277,7 @@ def _read_answers(
         raise RowError(f"column `{name}` holds no final answer; got {excerpt(texts[0])}")
     if needs_answer:
         columns.notes += describe_answers(texts[0])
-    return name, tuple(texts)
+    return gold
 
 
 def _name_layout(names: list[str]) -> str:

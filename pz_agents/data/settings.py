@@ -42,8 +42,13 @@ class DataSource(Settings):
     """How many rows that cannot be read are skipped. One more is an error."""
 
     join_columns: bool = True
-    """Show a question with its row's passage and options. False shows it alone, with the split of
-    release 0.2.0; a run that began with that release keeps it."""
+    """Show a question with its row's passage and options. False shows it alone, which also changes
+    the held-out rows."""
+
+    strict_splits: bool = True
+    """Train only on the files, or values of the column `split`, that are named `train`. False
+    ignores that column, and trains on every file without `test`, `val`, `dev` or `eval` in its
+    name."""
 
     @pydantic.model_validator(mode="before")
     @classmethod

@@ -6,7 +6,6 @@ when it is drawn, which takes about a quarter of the memory that Python's object
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 import pickle
@@ -24,7 +23,7 @@ from pz_envs._records.columns import Columns, list_names, normalize_name
 from pz_envs._records.questions import KNOWN_COLUMNS
 from pz_envs._records.record import Record, RowError
 from pz_envs._records.sources import CONTAINERS, Source, Split, find_source, suggest_file
-from pz_envs._records.splits import Selection, question_key, select_split, warn_once
+from pz_envs._records.splits import Selection, question_key, select_split
 from pz_envs.errors import DataError
 from pz_envs.mathqa._answers import PADDED_NOTE
 
@@ -104,6 +103,7 @@ class Tally:
 class Table:
     """The usable rows of a data set, and what was found while reading them.
 
+    parts: the value of each row's column `split`.
     keys: the hash of each row's question, which decides its split.
     layouts: how many rows have each layout.
     skipped: the rows that are not used, by reason.
@@ -113,6 +113,7 @@ class Table:
 
     entries: list[Entry] = field(default_factory=list)
     keys: list[int] = field(default_factory=list)
+    parts: list[str] = field(default_factory=list)
     layouts: Counter[str] = field(default_factory=Counter)
     skipped: Tally = field(default_factory=Tally)
     changed: Tally = field(default_factory=Tally)
@@ -136,57 +137,43 @@ def select_rows(
 ) -> tuple[Table, Selection[Entry]]:
     """Return a data set's table and the rows of one split.
 
-    A file is divided only with ``split: both``. A folder or a hub data set that comes with its own
-    splits gives the requested one in any case.
+    A file is divided only with ``split: both``. Data that come with their own splits
+    give the requested one in any case.
 
     Raises:
         ConfigError: the file's format needs a package that is not installed.
         DataError: there is no such data set, it has no rows, or more rows than ``skip`` allows
             cannot be read. The message names file, row and cause.
     """
-    files = find_source(source.path, split)
+    files = find_source(source.path, split, strict=source.strict_splits)
     if files is None:
         raise DataError(f"no data set {source.path}.{suggest_file(source.path)} Give {CONTAINERS}")
     table = _read_table(files, source.model_copy(update={"split": "both", "weight": 1}), purpose)
     if files.is_published_split:
         return table, Selection(tuple(table.entries), 0)
-    return table, _select(table, split if source.split == "both" else "all")
+    return table, _select(table, split, source.split == "both")
 
 
 @locked_cache(16)
-def _select(table: Table, split: Split) -> Selection[Entry]:
-    return select_split(table.entries, table.keys, split)
+def _select(table: Table, split: Split, divides: bool) -> Selection[Entry]:
+    keys = table.keys if divides else [0] * len(table.keys)  # equal questions stay together
+    return select_split(table.entries, keys, split, parts=table.parts)
 
 
 @locked_cache(16)
 def _read_table(files: Source, source: DataSource, purpose: Purpose) -> Table:
-    """Read a data set; without its passages and options if only those cannot be read.
-
-    That holds for all rows: options that count from 1 show only in a row whose answer is the last.
-    """
-    try:
-        return _scan(files, source, purpose)
-    except DataError as error:
-        if source.join_columns:
-            with contextlib.suppress(DataError):
-                table = _scan(files, source.model_copy(update={"join_columns": False}), purpose)
-                cause = str(error).partition(". Correct the file")[0]
-                warn_once(f"{cause}. So the file's passages and options are not shown")
-                return table
-        raise
-
-
-def _scan(files: Source, source: DataSource, purpose: Purpose) -> Table:
     table, errors = Table(), []
     kinds: set[type[RowError]] = set()
     golds: set[str] = set()
+    readings: set[tuple[str, bool]] = set()
     names = (source.input, *source.input.split("+"), source.output)
     named = {normalize_name(name) for name in names if name}
     shorten = functools.cache(os.path.basename)
     for record in files.scan(KNOWN_COLUMNS | named):
         name = f"{shorten(record.file)}:{record.number}"
         try:
-            answers = _check_row(table, record, name, source, purpose)
+            columns = Columns(record.row, joins=source.join_columns, readings=readings)
+            answers = _check_row(table, record, columns, name, source, purpose)
         except layouts.UnwantedRowError as error:
             table.skipped.add(f"skipped, because {error}", name)
         except RowError as error:
@@ -211,23 +198,28 @@ def _scan(files: Source, source: DataSource, purpose: Purpose) -> Table:
     return table
 
 
+def read_row(
+    columns: Columns, source: DataSource, purpose: Purpose
+) -> layouts.Chat | layouts.Question:
+    """Return a row as a chat or as a question, as ``purpose`` needs it; raises RowError."""
+    if purpose == "imitate" or (purpose == "any" and layouts.holds_chat(columns, source)):
+        return layouts.read_chat(columns, source)
+    return layouts.read_question(columns, source, needs_answer=purpose == "grade")
+
+
 def _check_row(
-    table: Table, record: Record, name: str, source: DataSource, purpose: Purpose
+    table: Table, record: Record, columns: Columns, name: str, source: DataSource, purpose: Purpose
 ) -> tuple[str, ...]:
     """Read a row, add what was found to the table, and return its answers; raises RowError."""
     if record.problem is not None:
         raise RowError(record.problem)
-    columns = Columns(record.row, joins=source.join_columns)
-    example: layouts.Chat | layouts.Question
-    if purpose == "imitate" or (purpose == "any" and layouts.holds_chat(columns, source)):
-        example = layouts.read_chat(columns, source)
-    else:
-        example = layouts.read_question(columns, source, needs_answer=purpose == "grade")
-        if example.has_history:
-            table.changed.add("with earlier turns, which are shown as part of the question", name)
+    example = read_row(columns, source, purpose)
+    if isinstance(example, layouts.Question) and example.has_history:
+        table.changed.add("with earlier turns, which are shown as part of the question", name)
     for note in dict.fromkeys(columns.notes):
         table.changed.add(note, name)
-    table.keys.append(question_key(example.messages))
+    table.keys.append(question_key(example.messages, columns.for_split))
+    table.parts.append(record.part if source.strict_splits else "")
     table.layouts[example.layout] += 1
     if len(columns.used) < len(record.row) and len(table.unused) < 100:
         filled = (key for key, value in record.row.items() if value is not None)

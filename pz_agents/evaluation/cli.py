@@ -145,6 +145,9 @@ def evaluate(
     if data is not None:
         from pz_agents.data import evaluation as on_file
 
+        if "split" not in evaluation.env_kwargs and _is_unseen(policy, evaluation.env_kwargs):
+            whole = {**evaluation.env_kwargs, "split": "all"}
+            evaluation = evaluation.model_copy(update={"env_kwargs": whole})
         planned = on_file.plan_evaluation(policy.name if has_model else None, evaluation.env_kwargs)
         say("\n".join(planned.lines), err=True)
         if planned.chats is not None:
@@ -177,6 +180,26 @@ def evaluate(
             say(f"warning: {change}", err=True)
     if any(episode.status == "failed" for episode in played):
         raise typer.Exit(1)
+
+
+def _is_unseen(policy: Policy, arguments: Mapping[str, Any]) -> bool:
+    """Return whether a file has no splits of its own, and no row that ``policy`` trained on."""
+    from pz_agents.data.env import make_source
+    from pz_agents.data.table import read_row, select_rows
+    from pz_agents.policy_records.trained_tasks import chat_key, read_trained
+    from pz_envs.errors import DataError
+
+    source, trained = make_source(arguments), read_trained(policy.name)
+    if policy.record.has_file(source.path) or (policy.run and trained is None):
+        return False
+    try:
+        table, held_out = select_rows(source, "test")
+    except DataError:  # the evaluation reports it
+        return False
+    keys = (chat_key(read_row(entry.columns(), source, "any").messages) for entry in table.entries)
+    if trained and not trained.isdisjoint(keys):
+        return False
+    return bool(held_out.total)
 
 
 def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: bool) -> Policy:

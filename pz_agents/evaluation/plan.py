@@ -14,7 +14,7 @@ from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.data.evaluation import read_run
+from pz_agents.data.evaluation import find_stored_reading, read_run
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import holds_model
 from pz_agents.policy_records.evaluation import evaluation_of_settings
@@ -152,6 +152,8 @@ def plan_evaluation(
     agent_kwargs, env_kwargs, record = agent_kwargs or {}, env_kwargs or {}, policy.record
     play, on_file = record.in_env(env), env == QUESTIONS_ENV
     for_env = record.file_kwargs(str(env_kwargs.get("path"))) if on_file else dict(play.env_kwargs)
+    if on_file and policy.run and record.has_file(path := str(env_kwargs.get("path"))):
+        for_env |= find_stored_reading(policy.run, path, for_env)
     if on_file and {"template", "instruction"} & {*agent_kwargs, *env_kwargs}:
         # A bare prompt is a template and an instruction together.
         on_file = False

@@ -12,6 +12,9 @@ from pz_envs._records.json_text import parse_json
 from pz_envs._records.record import RowError, excerpt
 from pz_envs.errors import did_you_mean
 
+QUESTION_COLUMNS = ("prompt", "problem", "question", "query", "instruction", "input")
+"""Where a row may have its question, in order."""
+
 
 def normalize_name(name: str) -> str:
     """Return a name in lower case with underscores: ``Final Answer`` is ``final_answer``."""
@@ -30,15 +33,25 @@ class Columns:
     """A row whose columns are found by normalised name.
 
     joins: a question is shown with the row's passage and options.
+    readings: how the answers of the file's rows have named their options; see ``Options``.
+    for_split: for a question with options, the text whose hash decides the row's split.
     used: the columns that were read.
     notes: what the user should know about how the row was read; each continues "3 rows ...".
     """
 
-    __slots__ = ("_index", "joins", "notes", "row", "used")
+    __slots__ = ("_index", "for_split", "joins", "notes", "readings", "row", "used")
 
-    def __init__(self, row: Mapping[str, Any], *, joins: bool = True) -> None:
+    def __init__(
+        self,
+        row: Mapping[str, Any],
+        *,
+        joins: bool = True,
+        readings: set[tuple[str, bool]] | None = None,
+    ) -> None:
         self.row = row
         self.joins = joins
+        self.readings = set() if readings is None else readings
+        self.for_split: dict[str, str] = {}
         self.used: set[str] = set()
         self.notes: list[str] = []
         self._index = _index_names(tuple(row))

@@ -10,16 +10,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS, find_answer, read_answers
-from pz_envs._records.columns import Columns, is_empty, read_text
+from pz_envs._records.columns import QUESTION_COLUMNS, Columns, is_empty, read_text
 from pz_envs._records.messages import Message, holds_messages, parse_nested, read_messages
+from pz_envs._records.options import LABEL_COLUMNS, Options, peek_options, write_options
 from pz_envs._records.record import RowError, excerpt
-from pz_envs._records.task_parts import LABEL_COLUMNS, join_named, join_task, peek_options
+from pz_envs._records.task_parts import join_named, join_task
 
 CHAT_COLUMNS = ("messages", "conversations", "conversation", "chat", "dialog", "dialogue")
 """Where a row may have a whole chat, in order."""
-
-QUESTION_COLUMNS = ("prompt", "problem", "question", "query", "instruction", "input")
-"""Where a row may have its question, in order."""
 
 KNOWN_COLUMNS = frozenset((*CHAT_COLUMNS, *QUESTION_COLUMNS, *ANSWER_COLUMNS, *REPLY_COLUMNS))
 """The names by which the header of a table is recognised."""
@@ -30,6 +28,14 @@ class Question(NamedTuple):
 
     system: str
     text: str
+
+
+class Gold(NamedTuple):
+    """The column with a row's answer, the replies that pay, and those that name a wrong option."""
+
+    column: str = ""
+    answers: tuple[str, ...] = ()
+    wrong: tuple[str, ...] = ()
 
 
 def read_prompt(
@@ -48,6 +54,8 @@ def read_prompt(
         return "", []
     if holds_messages(value):
         return name, read_messages(value, name)
+    if isinstance(value, dict) and "stem" in value:  # as ARC has it, beside its options
+        value = value["stem"]
     text = join_task(columns, name, read_text(value, name), output)
     return name, [*_read_history(columns), {"role": "user", "content": text}]
 
@@ -123,28 +131,36 @@ def flatten_prompt(messages: Sequence[Message]) -> Question:
     return Question("\n\n".join(system), "\n\n".join(lines))
 
 
-def read_gold(
-    columns: Columns, reply: Message | None, output: str | None, question: str
-) -> tuple[str, list[str]]:
-    """Return where a row has its gold answer, and all answers that pay; ("", []) without one.
+def read_gold(columns: Columns, reply: Message | None, output: str | None, question: str) -> Gold:
+    """Return a row's gold answer; an empty one if it has none.
 
     Args:
         columns: the row.
         reply: the reply at the end of the row's chat, if it has one.
         output: the column with the gold answer, if the settings name one.
-        question: what is asked. If it lists the row's options, a label or its text pays.
+        question: what is asked. If it lists the row's options, a letter or its text pays.
 
     Raises:
-        RowError: the answer is empty or ambiguous, or a long reply marks no final answer.
+        RowError: the answer is empty, ambiguous or no option, or a reply marks no final answer.
     """
     options = peek_options(columns, output)
+    label, value = Columns(columns.row).first(LABEL_COLUMNS)
+    has_label = value is not None and (options is not None or isinstance(value, bool))
+    if has_label and not output and reply is None:
+        has_other = Columns(columns.row).first((*ANSWER_COLUMNS, *REPLY_COLUMNS))[0]
+        is_verdict = options is None and any(name in columns for name in REPLY_COLUMNS)
+        output = None if has_other or is_verdict else label
     if output:
         name, answers = output, read_answers(columns.get(output), output)
     else:
         name, answers = find_answer(columns, reply)
-    if not name and options is not None and (label := columns.first(LABEL_COLUMNS))[0]:
-        name, answers = label[0], read_answers(label[1], label[0])
     if len(answers) > 1 and isinstance(columns.row.get(name), list) and not name.endswith("s"):
         columns.notes.append("with a list of answers, of which any one pays")
-    is_choice = options is not None and options.are_in(question)
-    return name, options.add_aliases(answers) if options and is_choice else answers
+    if not isinstance(options, Options) or write_options(options.by_letter, question):
+        return Gold(name, tuple(answers))
+    right: list[str] = []
+    for answer in answers:
+        letters = options.find_letters(answer, columns.readings)
+        right += options.name(letters[0]) if len(letters) == 1 else [", ".join(letters)]
+    texts = (text for letter in options.by_letter for text in options.name(letter))
+    return Gold(name, tuple(right), tuple(text for text in texts if text not in right))

@@ -19,6 +19,8 @@ MAX_ROWS = 20_000_000
 MAX_DEPTH = 64
 """The most lists and objects that may lie inside each other in one row."""
 
+_PART_COLUMNS = ("split", "Split", "SPLIT", "partition", "Partition", "set", "Set")
+
 
 class RowError(ValueError):
     """One row cannot be used. The message gives the cause; the caller adds file and row."""
@@ -41,6 +43,11 @@ class Record(NamedTuple):
     def place(self) -> str:
         """File and number, as in ``chats.jsonl:7``."""
         return f"{self.file}:{self.number}"
+
+    @property
+    def part(self) -> str:
+        """The value of the row's column ``split``; empty without one."""
+        return str(next(filter(None, map(self.row.get, _PART_COLUMNS)), ""))
 
 
 def excerpt(value: object) -> str:

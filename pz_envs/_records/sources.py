@@ -1,13 +1,14 @@
 """Finds the rows behind a name: a file of any container, a folder of shards, or a hub data set.
 
-A file's first bytes decide how it is read, so its suffix may be in any case, or wrong. A folder or
-a hub data set may come with its own splits (``train.parquet`` beside ``test.parquet``). These are
-kept apart, so that published test rows are never trained on by accident.
+A file's suffix says whether it is text. A folder or a hub data set may come with its own splits
+(``train.parquet`` beside ``test.parquet``). Then only the part that is named so is trained on.
 """
 
 from __future__ import annotations
 
+import functools
 import itertools
+import logging
 import re
 import zlib
 from collections.abc import Collection, Iterator
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from pz_envs._records import hub
+from pz_envs._records.columns import list_names
 from pz_envs._records.json_text import scan_json
 from pz_envs._records.record import MAX_FILE_BYTES, MAX_ROWS, Record
 from pz_envs._records.tables import scan_arrow, scan_csv, scan_parquet, scan_workbook
@@ -31,15 +33,14 @@ CONTAINERS = "a JSON Lines, JSON, CSV, TSV, xlsx or Parquet file, a folder of th
 _JSON = (".jsonl", ".ndjson", ".json")
 _SUFFIXES = (*_JSON, ".csv", ".tsv", ".xlsx", ".parquet", ".arrow")
 _METADATA = re.compile(r"(?:dataset_infos?|dataset_dict|state)\.json|~\$.*|cache-.*\.arrow")
-_HELD_OUT = (("test",), ("validation", "valid", "val", "dev", "eval"))
-_UNREADABLE = {
-    b"\xd0\xcf\x11\xe0": "an old or password-protected Excel file. Save it as .xlsx or CSV",
-    b"version https://git-lfs": "a Git LFS pointer, not the data. Fetch them: git lfs pull",
-    b"\x28\xb5\x2f\xfd": "packed with zstd. Unpack it first",
-    b"\xfd7zXZ": "packed with xz. Unpack it first",
-    b"BZh9": "packed with bzip2. Unpack it first",
-    b"%PDF-": f"a PDF file. Allowed: {CONTAINERS}",
+_PART_WORDS = {
+    "train": re.compile(r"train(?:ing)?(?:set|data)?"),
+    "test": re.compile(r"test(?:s|ing|set|data|mini)?|h[eo]ldout"),
+    "validation": re.compile(r"(?:val(?:id|idation)?|dev(?:el|elopment)?|eval(?:uation)?)(?:set)?"),
 }
+_PLAIN_HELD_OUT = ({"test"}, {"validation", "valid", "val", "dev", "eval"})
+_LFS_POINTER = b"version https://git-lfs"
+_logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,12 +50,14 @@ class Source:
     name: as the user gave it.
     parts: the files, or the names of a hub data set's splits.
     version: inode, size and modification time of each file.
+    left_out: the files of a folder that belong to no split.
     is_published_split: the parts are the requested split, so the caller must not split them again.
     """
 
     name: str
     parts: tuple[Path | str, ...]
     version: tuple[tuple[int, int, int], ...] = ()
+    left_out: tuple[str, ...] = ()
     is_published_split: bool = False
 
     def scan(self, known: Collection[str] = ()) -> Iterator[Record]:
@@ -64,6 +67,9 @@ class Source:
             ConfigError: the container needs a package that is not installed.
             DataError: a file as a whole cannot be read, or a limit is passed.
         """
+        if self.left_out:
+            names = list_names(self.left_out)
+            _logger.warning("%s: not read, since their names state no split: %s", self.name, names)
         records = itertools.chain.from_iterable(
             scan_file(part, known) if isinstance(part, Path) else hub.scan_split(self.name, part)
             for part in self.parts
@@ -73,11 +79,13 @@ class Source:
             raise DataError(f"{self.name} has more rows than the limit of {MAX_ROWS:,}")
 
 
-def find_source(name: str, split: Split = "all") -> Source | None:
+def find_source(name: str, split: Split = "all", *, strict: bool = True) -> Source | None:
     """Return the source that ``name`` stands for, or None if there is no such file or folder.
 
+    Without ``strict``, every file of a folder that is not held out is a training file.
+
     Raises:
-        DataError: a folder holds no data files, or a hub data set cannot be loaded.
+        DataError: a folder holds no data files or no training part, or the hub fails.
     """
     path = Path(name).expanduser()
     parts: dict[str, Path | str]
@@ -90,13 +98,16 @@ def find_source(name: str, split: Split = "all") -> Source | None:
             parts = {label: label for label in hub.load_splits(name)}
         else:
             return None
-        labels = _choose_split(list(parts), split)
-        chosen = tuple(parts[label] for label in labels or parts)
+        choose = functools.partial(choose_parts, name) if strict else _choose_loosely
+        labels, is_published = choose(list(parts), split)
+        chosen = tuple(parts[label] for label in labels)
         states = [part.stat() for part in chosen if isinstance(part, Path)]
     except OSError as error:
         raise DataError(f"{name} cannot be read: {error.strerror}") from error
     version = tuple((state.st_ino, state.st_size, state.st_mtime_ns) for state in states)
-    return Source(name, chosen, version, is_published_split=bool(labels))
+    unnamed = (label for label, part in _name_parts(list(parts)).items() if not part)
+    left_out = tuple(label for label in unnamed if split == "train" and label not in labels)
+    return Source(name, chosen, version, left_out, is_published)
 
 
 def suggest_file(name: str) -> str:
@@ -123,18 +134,65 @@ def _list_shards(folder: Path) -> list[tuple[str, Path]]:
     return shards
 
 
-def _choose_split(labels: list[str], split: Split) -> list[str]:
-    """Return the labels of a published split, or none if there is no such division."""
+def choose_parts(name: str, labels: list[str], split: Split) -> tuple[list[str], bool]:
+    """Return the parts of ``name`` to read, and whether they are ``split`` or must be divided.
+
+    ``labels`` are the names of its files, or the values of its column ``split``.
+
+    Raises:
+        DataError: training rows are wanted, but only held-out parts are named.
+    """
+    parts = _name_parts(labels)
+    train, test, validation = (
+        [label for label in labels if parts[label] == part] for part in _PART_WORDS
+    )
+    if split == "all" or len(set(parts.values())) < 2:
+        return labels, False
+    if not (test or validation):
+        return train, False
+    if split == "test":
+        return test or validation, True
+    if not train:
+        raise DataError(
+            f"{name} has held-out parts, but none that is named `train`: {list_names(labels)}. "
+            "Put `train` into the name of what may be trained on"
+        )
+    return train, True
+
+
+def _name_parts(labels: list[str]) -> dict[str, str]:
+    """Return the split that each label names, by its outermost folder that names just one."""
+    steps = {
+        label: [
+            set(re.findall("[a-z]+", re.sub(r"[-_ ](?=out)", "", step)))
+            for step in label.lower().split("/")
+        ]
+        for label in labels
+    }
+    words = [set().union(*step) for step in steps.values()]
+    common = set.intersection(*words) if len(words) > 1 else set()
+    parts = {}
+    for label in labels:
+        named = (
+            [part for part, word in _PART_WORDS.items() if any(map(word.fullmatch, step - common))]
+            for step in steps[label]
+        )
+        first = next(filter(None, named), [""])
+        parts[label] = "" if "train" in first and len(first) > 1 else first[0]
+    return parts
+
+
+def _choose_loosely(labels: list[str], split: Split) -> tuple[list[str], bool]:
+    """As ``choose_parts``, but every part that is not plainly held out is for training."""
     words = {label: set(re.findall("[a-z]+", label.lower())) for label in labels}
-    held_out = [[label for label in labels if words[label] & set(names)] for names in _HELD_OUT]
-    is_held_out = {label for group in held_out for label in group if "train" not in words[label]}
-    train = [label for label in labels if label not in is_held_out]
-    if split == "all" or not is_held_out or not train:
-        return []
-    if split == "train":
-        return train
-    groups = ([label for label in group if label in is_held_out] for group in held_out)
-    return next(group for group in groups if group)
+    test, validation = (
+        [label for label in labels if words[label] & names and "train" not in words[label]]
+        for names in _PLAIN_HELD_OUT
+    )
+    train = [label for label in labels if label not in test and label not in validation]
+    if split == "all" or len(train) in (0, len(labels)):
+        return labels, False
+    return train if split == "train" else test or validation, True
 
 
 def read_rows(path: Path) -> Iterator[dict[str, Any]]:
@@ -169,17 +227,15 @@ def scan_file(path: Path, known: Collection[str] = ()) -> Iterator[Record]:
 
 
 def _open_container(path: Path, known: Collection[str]) -> Iterator[Record]:
-    with path.open("rb") as file:
-        magic = file.read(32)
     suffix = Path(path.name.lower().removesuffix(".gz")).suffix
-    for mark, kind in _UNREADABLE.items():
-        if magic.startswith(mark):
-            raise DataError(f"{path} cannot be read: it is {kind}")
-    if magic.startswith(b"PAR1") or suffix == ".parquet":
+    with path.open("rb") as file:
+        if file.read(len(_LFS_POINTER)) == _LFS_POINTER:
+            raise DataError(f"{path} is a Git LFS pointer, not the data. Fetch them: git lfs pull")
+    if suffix == ".parquet":
         return scan_parquet(path)
-    if magic.startswith(b"PK\x03\x04"):
+    if suffix in (".xlsx", ".xlsm", ".xls"):
         return scan_workbook(path, known)
-    if magic.startswith((b"ARROW1", b"\xff\xff\xff\xff")):
+    if suffix in (".arrow", ".feather"):
         return scan_arrow(path)
     with open_text(path) as text:
         head = text.read(2**16)

@@ -13,7 +13,7 @@ import unicodedata
 from collections.abc import Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from pz_envs._records.sources import Split
+from pz_envs._records.sources import Split, choose_parts
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.seeding import derive_seed
 
@@ -49,16 +49,38 @@ class Selection(NamedTuple, Generic[Item]):
         return len(self.items) == self.total
 
 
-def question_key(messages: Sequence[Mapping[str, Any]]) -> int:
-    """Return a hash of what the user says in a chat. Letter case and spacing do not count."""
-    text = "".join(message["content"] for message in messages if message["role"] == "user")
+def question_key(
+    messages: Sequence[Mapping[str, Any]], for_split: Mapping[str, str] | None = None
+) -> int:
+    """Return a hash of what the user says in a chat. Letter case and spacing do not count.
+
+    ``for_split`` has the text that is hashed in place of a question with options.
+    """
+    said = (message["content"] for message in messages if message["role"] == "user")
+    text = "".join((for_split or {}).get(content, content) for content in said)
     return derive_seed("held-out", "".join(unicodedata.normalize("NFKC", text).casefold().split()))
 
 
 def select_split(
-    items: Sequence[Item], keys: Sequence[int], split: Split, one_in: int = HELD_OUT_ONE_IN
+    items: Sequence[Item],
+    keys: Sequence[int],
+    split: Split,
+    one_in: int = HELD_OUT_ONE_IN,
+    parts: Sequence[str] = (),
 ) -> Selection[Item]:
-    """Return the items of ``split``, given a hash of each. Too few items are all in both splits."""
+    """Return the items of ``split``, given a hash of each. Too few items are all in both splits.
+
+    ``parts`` has the ``Record.part`` of each item. Where these name splits, they decide.
+
+    Raises:
+        DataError: training rows are wanted, and ``parts`` names none.
+    """
+    names, is_published = choose_parts("the column `split`", list(dict.fromkeys(parts)), split)
+    if len(names) < len(set(parts)):
+        kept = [index for index, part in enumerate(parts) if part in names]
+        items, keys = [items[index] for index in kept], [keys[index] for index in kept]
+    if is_published:
+        return Selection(tuple(items), 0)
     distinct = set(keys)
     if split == "all" or len(distinct) < MIN_QUESTIONS:
         return Selection(tuple(items), len(items))

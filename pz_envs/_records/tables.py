@@ -7,6 +7,7 @@ text file is the one that gives that header. Cells of a text file stay text: ``0
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import datetime
 import io
@@ -34,6 +35,7 @@ from pz_envs.errors import DataError, require
 HEADER_ROWS = 50
 """The header must be among this many rows at the top of a table."""
 
+_BATCH_ROWS = 256
 _EXTRA = "pz-envs[data]"
 _MESSAGE_COLUMNS = ("messages", "conversations", "conversation", "prompt", "completion", "tools")
 _SEPARATORS = ",\t;|"
@@ -74,11 +76,26 @@ def scan_csv(path: Path, head: str, known: Collection[str]) -> Iterator[Record]:
         separator: list(itertools.islice(_make_reader(io.StringIO(head), separator), HEADER_ROWS))
         for separator in _SEPARATORS
     }
+    for separator, top in tops.items():
+        if names := _name_bare_options(top, known):
+            yield from _name_cells(
+                str(path), itertools.chain([(0, names)], _read_csv(path, separator))
+            )
+            return
     # On a tie the first wins: a table with one column is split as its suffix says.
     order = sorted(tops, key=lambda separator: (separator == "\t") != (".tsv" in path.name.lower()))
     separator = max(order, key=lambda separator: _find_header(tops[separator], known)[0])
     start = _find_header(tops[separator], known)[1]
     yield from _name_cells(str(path), itertools.islice(_read_csv(path, separator), start, None))
+
+
+def _name_bare_options(top: Sequence[Cells], known: Collection[str]) -> list[str]:
+    """Return the missing header of rows with a question, options and the right letter (MMLU)."""
+    rows = [row for row in top[: max(len(top) - 1, 1)] if row]  # the last may be cut
+    if not rows or "question" not in known or normalize_name(rows[0][0]) in known:
+        return []
+    fits = all(len(row) == 6 and row[-1].strip() in tuple("ABCD") for row in rows[:5])
+    return ["question", *"ABCD", "answer"] if fits else []
 
 
 def _make_reader(lines: Iterable[str], separator: str, *, strict: bool = False) -> Any:
@@ -136,11 +153,13 @@ def scan_workbook(path: Path, known: Collection[str]) -> Iterator[Record]:
             warnings.simplefilter("ignore")  # about styles and extensions, which are not read
             book = openpyxl.load_workbook(file, read_only=True, data_only=True)
             rows = _read_best_sheet(path, book, known)
+        _check_size(path, sum(len(c) for _, cells in rows for c in cells if isinstance(c, str)))
     except (DataError, MemoryError):
         raise
     except Exception as error:  # openpyxl passes on whatever its zip and XML parsers raise
         raise DataError(
-            f"{path} cannot be read, it is no Excel workbook ({error}). Save it as .xlsx or CSV"
+            f"{path} cannot be read, it is no Excel workbook, or an old or password-protected "
+            f"Excel file ({error}). Save it as .xlsx or CSV"
         ) from error
     yield from _name_cells(str(path), rows)
 
@@ -255,16 +274,46 @@ def scan_parquet(file: Path | BinaryIO) -> Iterator[Record]:
     arrow, parquet = require("pyarrow", _EXTRA), require("pyarrow.parquet", _EXTRA)
     try:
         with parquet.ParquetFile(file) as table:
-            about = table.metadata
-            size = sum(about.row_group(n).total_byte_size for n in range(about.num_row_groups))
-            if about.num_rows > MAX_ROWS or size > MAX_FILE_BYTES:
-                raise DataError(
-                    f"{file} has {about.num_rows:,} rows in {size:,} bytes; the limits are "
-                    f"{MAX_ROWS:,} rows and {MAX_FILE_BYTES >> 30} GiB"
-                )
-            yield from _scan_batches(str(file), table.iter_batches(1024, use_threads=False))
+            if (count := table.metadata.num_rows) > MAX_ROWS:
+                raise DataError(f"{file} has {count:,} rows; the limit is {MAX_ROWS:,}")
+            _check_parquet_size(parquet, file, table.metadata)
+            yield from _scan_batches(str(file), table.iter_batches(_BATCH_ROWS, use_threads=False))
     except (OSError, ValueError, OverflowError, arrow.ArrowException) as error:
         raise DataError(f"{file} cannot be read, it is no Parquet file: {error}") from error
+
+
+def _check_parquet_size(parquet: Any, file: Path | BinaryIO, about: Any) -> None:
+    """Refuse a file that is too large once its repeated texts, stored once, are written out."""
+    groups = [about.row_group(number) for number in range(about.num_row_groups)]
+    _check_size(file, sum(group.total_byte_size for group in groups))
+    size = 0
+    for number, group in enumerate(groups):
+        columns = map(group.column, range(group.num_columns))
+        shared = [column.path_in_schema for column in columns if column.has_dictionary_page]
+        table = parquet.ParquetFile(file, metadata=about, read_dictionary=shared)
+        for batch in table.iter_batches(row_groups=[number], columns=shared, use_threads=False):
+            size += sum(map(_measure, batch.columns))
+            _check_size(file, size)
+
+
+def _measure(array: Any) -> int:
+    """Return the bytes of an Arrow array with its dictionaries written out."""
+    arrow, compute = require("pyarrow", _EXTRA), require("pyarrow.compute", _EXTRA)
+    if isinstance(array, arrow.DictionaryArray):
+        with contextlib.suppress(NotImplementedError):  # it holds numbers
+            lengths = compute.binary_length(array.dictionary)
+            return int(compute.sum(lengths.take(array.indices)).as_py() or 0)
+    if isinstance(array, arrow.StructArray):
+        return sum(map(_measure, array.flatten()))
+    return _measure(array.values) if hasattr(array, "values") else int(array.nbytes)
+
+
+def _check_size(file: Path | BinaryIO, size: int) -> None:
+    if size > MAX_FILE_BYTES:
+        raise DataError(
+            f"{file} decodes to {size / 2**30:.1f} GiB or more; the limit is "
+            f"{MAX_FILE_BYTES >> 30} GiB"
+        )
 
 
 def scan_arrow(path: Path) -> Iterator[Record]:
@@ -281,7 +330,8 @@ def scan_arrow(path: Path) -> Iterator[Record]:
             file.seek(0)
             table = (arrow.ipc.open_stream if is_stream else arrow.ipc.open_file)(file).read_all()
             table.validate(full=True)
-            yield from _scan_batches(str(path), table.to_batches(1024))
+            _check_size(path, sum(_measure(part) for column in table for part in column.chunks))
+            yield from _scan_batches(str(path), table.to_batches(_BATCH_ROWS))
     except (OSError, ValueError, OverflowError, arrow.ArrowException) as error:
         raise DataError(f"{path} cannot be read, it is no Arrow file: {error}") from error
 

@@ -163,7 +163,7 @@ def load_tasks(source: str, split: Split) -> tuple[Puzzle, ...]:
             f"{FILES[split]} is not here. Get it: pz-envs data get countdown   or set PZ_DATA "
             f"to a folder that holds countdown/{FILES[split]}"
         )
-    return _load(cast(sources.Source, sources.find_source(str(path))))
+    return _load(cast(sources.Source, sources.find_source(str(path))))[0]
 
 
 def select_puzzles(name: str, split: sources.Split) -> Selection[Puzzle]:
@@ -183,10 +183,10 @@ def select_puzzles(name: str, split: sources.Split) -> Selection[Puzzle]:
 
 @locked_cache(8)
 def _select(source: sources.Source, split: sources.Split) -> Selection[Puzzle]:
-    puzzles = _load(source)
+    puzzles, parts = _load(source)
     if source.is_published_split:
         return Selection(puzzles, 0)
-    return select_split(puzzles, [_split_key(puzzle) for puzzle in puzzles], split, _TEST_SHARE)
+    return select_split(puzzles, list(map(_split_key, puzzles)), split, _TEST_SHARE, parts)
 
 
 def jsonl_from_parquet(content: bytes, rows: int) -> bytes:
@@ -205,11 +205,13 @@ def jsonl_from_parquet(content: bytes, rows: int) -> bytes:
 
 
 @locked_cache(8)
-def _load(source: sources.Source) -> tuple[Puzzle, ...]:
-    puzzles = tuple(map(_read_record, source.scan(_COLUMNS)))
-    if not puzzles:
+def _load(source: sources.Source) -> tuple[tuple[Puzzle, ...], tuple[str, ...]]:
+    """Return the puzzles of a source, and the ``Record.part`` of each."""
+    rows = [(_read_record(record), record.part) for record in source.scan(_COLUMNS)]
+    if not rows:
         raise DataError(f"{source.name} holds no puzzles")
-    return puzzles
+    puzzles, parts = zip(*rows, strict=True)
+    return puzzles, parts
 
 
 def _read_record(record: Record) -> Puzzle:

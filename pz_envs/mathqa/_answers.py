@@ -5,11 +5,12 @@ A gold answer may be a whole solution that marks its final answer with ``#### 4`
 
 Numbers and formulas go to the grader of the Math environment. Words, codes and sequences are
 compared as text. A list keeps its order, unless it is a set of solutions: ``{1, 3}``, ``1 or 3``,
-``x = 1, y = 2``, or the question says so.
+``x = 1, y = 2``, or the question says so. Yes is true, and no is false.
 """
 
 from __future__ import annotations
 
+import itertools
 import math
 import re
 from collections.abc import Iterable
@@ -113,6 +114,8 @@ def grade_own(grader: Grader, gold: str, answer: str, question: str = "") -> Ver
     if not is_number(gold) and (stated := read_stated(answer)) and _same_text(gold, stated):
         return _RIGHT
     wanted, given = plain(gold), plain(answer.rpartition("####")[2])
+    if _same_truth(wanted, given) or _same_letters(wanted, given, question):
+        return _RIGHT
     if _PADDED.fullmatch(wanted) or _PADDED.fullmatch(given):
         return Verdict(wanted == given, "text")  # `007` is a code, and `0011` is not `11`
     if is_number(gold):
@@ -130,6 +133,30 @@ def grade_own(grader: Grader, gold: str, answer: str, question: str = "") -> Ver
         return grader.grade(gold, answer, question)
     is_code = re.fullmatch(r"[\w ]+", given) and not re.fullmatch(r"[0-9]* ?\D(?: \D+)?", given)
     return grader.grade(gold, answer) if is_monomial(wanted) and not is_code else _WRONG
+
+
+def _same_truth(gold: str, answer: str) -> bool:
+    """Return whether both say yes or true, or both no or false."""
+    said = TEXT_COMMAND.sub(r"\1", read_stated(answer) or answer).casefold().strip("\"'.! ")
+    first, *rest = re.split(r"[,.!] ", said, maxsplit=1)
+    for words, opposite in itertools.permutations((("yes", "true"), ("no", "false"))):
+        if gold.casefold() in words and first in words:
+            return not set(re.findall(r"\w+", "".join(rest))) & {*opposite, "or"}
+    return False
+
+
+def _same_letters(gold: str, answer: str, question: str) -> bool:
+    """Compare several letters, as in ``A, D`` and ``AD``. A set of options has any order."""
+    wanted, given = (
+        re.sub(r"\band\b|[\s,;&、'\"()\[\]{}\\]", "", TEXT_COMMAND.sub(r"\1", side))
+        for side in (gold, answer)
+    )
+    if not re.fullmatch("[A-J]{2,}", wanted):
+        return False
+    are_options = all(re.search(rf"(?<![A-Za-z]){letter}[).:]", question) for letter in wanted)
+    if are_options and list(wanted) == sorted(set(wanted)):
+        return sorted(given.upper()) == list(wanted)
+    return wanted == given and (are_options or "," in gold)
 
 
 def _grade_list(grader: Grader, wanted: str, given: str, question: str) -> Verdict:

@@ -14,7 +14,6 @@ here; 12 problems have two different answers there, of which the first is kept.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple, cast
@@ -73,6 +72,7 @@ class _Contents(NamedTuple):
 
     problems: tuple[Problem, ...]
     keys: list[int]
+    parts: list[str]
     conflicts: list[str]
     notes: dict[str, list[str]]
 
@@ -156,7 +156,7 @@ def select_problems(path: str, split: Split) -> Selection[Problem]:
 def _select(source: Source, split: Split) -> Selection[Problem]:
     prefix = f"math/{Path(source.name).name.split('.')[0]}"
     prefix += f"/{split}" if source.is_published_split else ""
-    problems, keys, conflicts, notes = _load(source, prefix)
+    problems, keys, parts, conflicts, notes = _load(source, prefix)
     for note, places in notes.items():
         warn_once(f"{places[0]}: a row {note}. Rows like this: {len(places)}")
     if conflicts:
@@ -166,36 +166,26 @@ def _select(source: Source, split: Split) -> Selection[Problem]:
         )
     if source.is_published_split:
         return Selection(problems, 0)
-    return select_split(problems, keys, split)
+    return select_split(problems, keys, split, parts=parts)
 
 
 @locked_cache(16)
 def _load(source: Source, prefix: str) -> _Contents:
-    """Read a file; without its passages and options if only those cannot be read."""
-    try:
-        return _read_problems(source, prefix, joins=True)
-    except DataError as error:
-        with contextlib.suppress(DataError):
-            contents = _read_problems(source, prefix, joins=False)
-            warn_once(f"{error}. So the file's passages and options are not shown")
-            return contents
-        raise
-
-
-def _read_problems(source: Source, prefix: str, *, joins: bool) -> _Contents:
     problems: dict[str, Problem] = {}
-    keys, conflicts = [], []
+    keys, parts, conflicts = [], [], []
+    readings: set[tuple[str, bool]] = set()
     notes: dict[str, list[str]] = {}
     for record in source.scan(questions.KNOWN_COLUMNS):
         try:
             if record.problem is not None:
                 raise RowError(record.problem)
-            columns = Columns(record.row, joins=joins)
+            columns = Columns(record.row, readings=readings)
             text, (answer, *aliases), key = _read_problem(columns)
         except RowError as error:
             raise DataError(f"{record.place}: {error}") from None
         if text not in problems:
             keys.append(key)
+            parts.append(record.part)
         for note in columns.notes:
             notes.setdefault(note.partition(" (input=")[0], []).append(record.place)
         problem = Problem(f"{prefix}/{len(problems)}", text, answer, tuple(aliases))
@@ -208,7 +198,7 @@ def _read_problems(source: Source, prefix: str, *, joins: bool) -> _Contents:
         notes.pop(PADDED_NOTE, None)
         for text, problem in problems.items():
             problems[text] = problem._replace(aliases=(*problem.aliases, str(int(problem.answer))))
-    return _Contents(tuple(problems.values()), keys, conflicts, notes)
+    return _Contents(tuple(problems.values()), keys, parts, conflicts, notes)
 
 
 def _read_problem(columns: Columns) -> tuple[str, list[str], int]:
@@ -223,7 +213,7 @@ def _read_problem(columns: Columns) -> tuple[str, list[str], int]:
     system, text = questions.flatten_prompt(prompt)
     if text.startswith(_DAPO_BEFORE) and text.endswith(_DAPO_AFTER):
         text = text.removesuffix(_DAPO_AFTER).partition("\n\n")[2].strip()
-    answer_name, texts = questions.read_gold(columns, reply, None, text)
+    answer_name, texts, _ = questions.read_gold(columns, reply, None, text)
     if not answer_name:
         raise RowError(f"no column with the answer, such as `answer`. {columns.present()}")
     answers = [final_answer(answer) for answer in texts]
@@ -231,7 +221,7 @@ def _read_problem(columns: Columns) -> tuple[str, list[str], int]:
         raise RowError(f"column `{answer_name}` holds no final answer; got {excerpt(texts[0])}")
     note_left_out(columns, name, messages)
     columns.notes += describe_answers(answers[0])
-    return f"{system}\n\n{text}".strip(), answers, question_key(prompt)
+    return f"{system}\n\n{text}".strip(), answers, question_key(prompt, columns.for_split)
 
 
 def _side_of(problems: tuple[Problem, ...], split: str) -> tuple[Problem, ...]:

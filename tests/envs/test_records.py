@@ -89,7 +89,7 @@ SAVED = {
     "pipes.csv": "sep=|\n" + table([HEADER, *PAIRS], "|"),
     "book.XLSX": workbook([("Notes",)], UNTIDY),
     "rows.parquet": parquet_bytes(ROWS),
-    "no_suffix": parquet_bytes(ROWS),
+    "no_suffix": lines(ROWS),
 }
 
 
@@ -151,6 +151,58 @@ def test_a_folder_is_read_in_order_and_its_own_splits_are_kept(tmp_path):
     write(tmp_path, "set/test.csv", table([HEADER, PAIRS[2]]))
     assert [item.answer for item in select_problems(folder, "train").items] == ["007", "1,234"]
     assert [item.answer for item in select_problems(folder, "test").items] == ["0.5"]
+
+
+def write_questions(folder, name, numbers):
+    rows = ({"question": f"{n}?", "answer": n} for n in numbers)
+    return write(folder, name, lines(rows))
+
+
+def numbers_of(path, split):
+    return {int(problem.answer) for problem in select_problems(str(path), split).items}
+
+
+@pytest.mark.parametrize(
+    ("train", "test"),
+    [
+        ("train.jsonl", "test.jsonl"),
+        ("training.jsonl", "held-out.jsonl"),
+        ("eval_set/train.jsonl", "eval_set/test.jsonl"),
+        ("auxiliary_train/mc_test.jsonl", "test/train_timetables.jsonl"),
+    ],
+)
+def test_folder_trains_on_its_training_part_only(tmp_path, caplog, train, test):
+    write_questions(tmp_path, train, range(20))
+    write_questions(tmp_path, test, range(20, 40))
+    other = "eval_set/solutions.jsonl" if "eval_set" in train else "solutions.jsonl"
+    write_questions(tmp_path, other, range(20, 40))
+    assert numbers_of(tmp_path, "train") == set(range(20))
+    assert numbers_of(tmp_path, "test") == set(range(20, 40))
+    assert "solutions.jsonl" in caplog.text
+
+
+def test_folder_without_a_training_part_is_not_trained_on(tmp_path):
+    write_questions(tmp_path, "solutions.jsonl", range(20))
+    write_questions(tmp_path, "test.jsonl", range(20))
+    with pytest.raises(DataError, match=r"none that is named `train`: 'solutions\.jsonl"):
+        numbers_of(tmp_path, "train")
+
+
+def test_column_split_decides_the_split(tmp_path):
+    names = ("train", "test", "validation")
+    rows = ({"question": f"{n}?", "answer": n, "split": names[n % 3]} for n in range(60))
+    path = write(tmp_path, "a.jsonl", lines(rows))
+    assert numbers_of(path, "train") == set(range(0, 60, 3))
+    assert numbers_of(path, "test") == set(range(1, 60, 3))
+
+
+@pytest.mark.parametrize("nest", [str, lambda text: [text], lambda text: {"text": [text]}])
+def test_parquet_limit_counts_repeated_texts(tmp_path, monkeypatch, nest):
+    rows = [{"question": f"{n}?", "context": nest("word " * 2000), "answer": 1} for n in range(200)]
+    path = write(tmp_path, "a.parquet", parquet_bytes(rows))
+    monkeypatch.setattr("pz_envs._records.tables.MAX_FILE_BYTES", 1_000_000)
+    with pytest.raises(DataError, match="decodes to"):
+        load_path(path)
 
 
 def test_a_hub_id_is_read_from_the_cache_without_the_hub(tmp_path, monkeypatch):

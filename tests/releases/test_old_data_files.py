@@ -10,8 +10,6 @@ from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_envs import make_env
 
-COLOURS = ["red", "green", "blue"]
-
 
 @pytest.fixture(params=[QUESTIONS_ENV, "pz/Math-v0"])
 def play(request, tmp_path):
@@ -29,20 +27,13 @@ def play(request, tmp_path):
 @pytest.mark.parametrize(
     ("row", "reply"),
     [
-        ({"choices": ["7", "8"], "answer": 8}, "8"),
-        ({"options": [["a"], ["b"]], "answer": "b"}, "b"),
         ({"answer": ["Rome", "Rome", "Roma"]}, "Roma"),
         ({"answer": ["10", "20", "30"]}, "10, 20, 30"),
     ],
 )
 def test_an_ambiguous_row_is_read_as_before_with_a_warning(play, caplog, row, reply):
     assert play([row], 0, reply)[1] == 1
-    assert "are not shown" in caplog.text or "alternatives or one sequence" in caplog.text
-
-
-def test_no_row_counts_its_options_from_0_if_one_counts_from_1(play):
-    prompt, reward = play([{"options": COLOURS, "answer": n} for n in (1, 3)], 0, "1")
-    assert ("green" in prompt, reward) == (False, 1)
+    assert "alternatives or one sequence" in caplog.text
 
 
 @pytest.mark.parametrize(

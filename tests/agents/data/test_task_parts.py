@@ -5,6 +5,7 @@ import json
 import pytest
 
 from pz_agents.data import Questions
+from pz_agents.data.mixture import read_chat
 from pz_agents.data.settings import DataSource
 from pz_agents.data.table import select_rows
 from pz_envs.errors import DataError
@@ -66,9 +67,65 @@ def test_options_are_shown_and_the_right_one_pays_by_label_or_text(write, row):
 
 
 @pytest.mark.parametrize("column", ["answer", "label"])
-def test_options_are_numbered_where_the_answer_is_an_index(write, column):
+def test_options_have_letters_where_the_answer_is_an_index(write, column):
     path = write({"question": "Q?", "choices": ["1", "0", "7"], column: 1})
-    assert play(path, ["0", "1", "7"]) == ("Q?\n\n0. 1\n1. 0\n2. 7", ["1"])
+    assert play(path, ["0", "1", "7", "A", "B"]) == ("Q?\n\nA. 1\nB. 0\nC. 7", ["0", "B"])
+
+
+def test_sft_learns_the_letter_of_an_index(write):
+    source = DataSource(path=write({"question": "Q?", "choices": COLOURS, "answer": 1}))
+    (entry,) = select_rows(source, "all", "imitate")[1].items
+    assert [turn["content"] for turn in read_chat(entry, source).messages] == [LETTERED, "B"]
+
+
+@pytest.mark.parametrize("answer", ["C", 2, "Two"])
+def test_missing_option_keeps_its_letter(write, answer):
+    path = write({"question": "Q?", "choices": [None, "One", "Two"], "answer": answer})
+    assert play(path, ["B", "C", "One", "Two"]) == ("Q?\n\nB. One\nC. Two", ["C", "Two"])
+
+
+@pytest.mark.parametrize("options", [["50%", "50"], ["aa", "AA"], ["12 m", "12"], ["true", "yes"]])
+def test_wrong_option_never_pays_however_like_the_right_one(write, options):
+    assert play(write({"question": "Q?", "choices": options, "answer": 0}), options)[1] == [
+        options[0]
+    ]
+
+
+@pytest.mark.parametrize("answer", [["A", "C"], "AC", "A, C", [0, 2]])
+def test_set_of_letters_pays_in_any_form(write, answer):
+    right = ["AC", "A, C", "C, A", "A and C", "(A) (C)"]
+    path = write({"question": "Q?", "choices": COLOURS, "answer": answer})
+    assert play(path, [*right, "A", "ABC", "AB", "A or C"])[1] == right
+
+
+def test_order_of_options_counts_in_a_sequence(write):
+    path = write({"question": "Sort.", "choices": COLOURS, "answer": ["C", "A", "B"]})
+    assert play(path, ["CAB", "C, A, B", "ABC"])[1] == ["CAB", "C, A, B"]
+
+
+@pytest.mark.parametrize("answer", [True, "true", "Yes"])
+def test_yes_is_true(write, answer):
+    right = ["Yes", "yes.", "TRUE", "Yes, it is."]
+    path = write({"question": "Q?", "answer": answer})
+    assert play(path, [*right, "No", "false", "Yes, or no"])[1] == right
+
+
+@pytest.mark.parametrize(
+    ("rows", "cause"),
+    [
+        ([{"choices": "red|blue", "answer": 1}], "neither a list.*Present: question, choices"),
+        ([{"choices": COLOURS, "answer": "pink"}], "none of the options"),
+        ([{"choices": COLOURS, "answer": n} for n in (1, 3)], ":2: the answer 3 is no index"),
+        ([{"sol1": "red", "sol2": "blue", "label": 0}], "none of the options"),
+        (
+            [{"choices": ["1", "0"], "answer": "1"}, {"choices": COLOURS, "answer": "1"}],
+            "some may be either",
+        ),
+    ],
+)
+def test_other_layouts_are_refused(write, rows, cause):
+    with pytest.raises(DataError, match=cause):
+        Questions(write(*({"question": "Q?", **row} for row in rows)))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,263 @@
+"""Reads the options of a question, gives them letters, and says which of them an answer names.
+
+A row has one of four layouts. Any other form of options is refused.
+
+- Plain: no options (GSM8K, BoolQ), or options that are written out with their letters.
+- Options in a list, with or without labels of their own (MMLU on the hub, ARC, AGIEval).
+- Options in columns, such as ``A`` to ``D`` (MMLU's CSV files) or ``option1`` and ``option2``.
+- One right and several wrong answers (GPQA, SciQ). A hash of the question mixes them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import re
+import string
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS
+from pz_envs._records.columns import QUESTION_COLUMNS, Columns, is_empty, normalize_name, read_text
+from pz_envs._records.messages import parse_nested
+from pz_envs._records.record import RowError, excerpt
+from pz_envs.mathqa._answers import final_answer
+from pz_envs.seeding import derive_seed
+
+OPTION_COLUMNS = ("choices", "options", "answer_choices", "endings", "candidates")
+"""Where a row may have the list of its options, in order."""
+
+LABEL_COLUMNS = ("label", "correct", "gold", "answer_index", "answer_idx")
+"""Where a row with options may also name the right one."""
+
+_INDEX_COLUMNS = ("label", "answer_index", "answer_idx")
+_ALPHABET = string.ascii_uppercase
+_LETTERS = (*_ALPHABET, *map("".join, itertools.product(_ALPHABET, repeat=2)))
+_OPTION_COLUMN = re.compile(
+    r"(?:(?:option|choice|ending)_?|op|sol|answer_?(?=[a-j]))([a-j0-9])|([a-j])"
+)
+_WRONG_COLUMN = re.compile(r"(?:(?:incorrect|wrong)_?(?:answer|option|choice)?|distractor)s?_?\d*")
+_WRITTEN_OUT = re.compile(r"\W*a ?[).:].*?\Wb ?[).:]", re.IGNORECASE | re.DOTALL)
+
+
+class Options(NamedTuple):
+    """The options of a question.
+
+    by_letter: the text of each option.
+    letter_of: the letter of each label by which the row may name its answer, such as an index.
+    for_split: the options under the row's own labels. The hash that decides the row's split
+        covers these, so that it does not depend on how they are shown.
+    """
+
+    by_letter: dict[str, str]
+    letter_of: dict[str, str]
+    for_split: dict[str, str]
+
+    def find_letters(self, answer: str, readings: set[tuple[str, bool]]) -> list[str]:
+        """Return the letters of the options that ``answer`` names by label or by text.
+
+        ``readings`` collects how the answers of a file were read, and whether one was in doubt.
+
+        Raises:
+            RowError: it names none, or the file names some options by label and some by text.
+        """
+        by_text = [letter for letter, text in self.by_letter.items() if text == answer][:1]
+        by_label = [self.letter_of[answer]] if answer in self.letter_of else []
+        if by_label == by_text:
+            return by_text or self._find_loosely(final_answer(answer))
+        is_other_label = answer in map(str, range(len(self.by_letter)))
+        in_doubt = bool(by_text) and (bool(by_label) or is_other_label)
+        if by_label or not is_other_label or by_text != [_LETTERS[int(answer)]]:
+            readings.add(("label" if by_label else "text", in_doubt))
+        if any(readings >= {("label", doubt), ("text", not doubt)} for doubt in (True, False)):
+            raise RowError(
+                "some answers up to this row name an option by its text, others by its label or "
+                "index, and some may be either. Write all answers as the options' letters"
+            )
+        return by_label or by_text
+
+    def _find_loosely(self, answer: str) -> list[str]:
+        """Return the letters in ``(b)``, ``B. blue``, ``Blue``, ``AD`` or ``0, 3``."""
+        for letter, text in self.by_letter.items():
+            pattern = rf"(?:\(?{letter}[).:] ?)?{re.escape(text.rstrip('.'))}\.?"
+            if re.fullmatch(pattern, answer, re.IGNORECASE):
+                return [letter]
+        labels = re.findall(r"[0-9]+|\w", answer.upper() if len(answer) < 4 else answer)
+        if labels and all(label in self.letter_of for label in labels):
+            return [self.letter_of[label] for label in labels]
+        raise RowError(
+            f"the answer {excerpt(answer)} is none of the options {excerpt(self.by_letter)}. Write "
+            "it as an option's letter or text"
+        )
+
+    def name(self, letter: str) -> list[str]:
+        """Return the replies that name an option: its letter, its text, or both."""
+        text = " ".join(self.by_letter[letter].split())
+        is_letter = text.upper() in self.by_letter
+        return [letter, f"{letter}. {text}", *([] if is_letter else [text])]
+
+
+def write_options(by_label: dict[str, str], question: str = "") -> str:
+    """Return the options, one on each line; empty if ``question`` lists them with these labels."""
+    is_listed = all(
+        text in question and re.search(rf"\b{re.escape(label)}\W+{re.escape(text)}", question)
+        for label, text in by_label.items()
+    )
+    return "" if is_listed else "\n".join(f"{label}. {text}" for label, text in by_label.items())
+
+
+def read_options(
+    columns: Columns, output: str | None, names: Sequence[str] = OPTION_COLUMNS
+) -> Options | str | None:
+    """Return the options of a row; as text if they are written out, and None if it has none.
+
+    ``output`` is the column with the gold answer, if the settings name one.
+
+    Raises:
+        RowError: the options have another layout, or the gold answer is no index of them.
+    """
+    name, value = columns.first(names)
+    if value is None and isinstance(question := columns.row.get("question"), dict):
+        name, value = "question.choices", question.get("choices")
+    if value is None:
+        if by_label := _find_option_columns(columns):
+            return _read_labelled(by_label, "options", columns, output)
+        return _read_right_and_wrong(columns, output)
+    is_cell = isinstance(value, str)
+    if is_cell and value[0] in "[{":
+        with contextlib.suppress(RowError):
+            value = parse_nested(value, name)
+    if isinstance(value, str) and _WRITTEN_OUT.match(value):
+        return value
+    if isinstance(value, list) and all(isinstance(item, dict) for item in value):
+        value = {key: [item.get(key) for item in value] for key in ("label", "text")}
+    if isinstance(value, dict) and isinstance(value.get("text"), list):
+        labels, value = value.get("label"), value["text"]
+        if isinstance(labels, list) and len(labels) == len(value) and None not in labels:
+            value = dict(zip(map(str, labels), value, strict=True))
+    if is_empty(value) or (isinstance(value, list) and all(item is None for item in value)):
+        return None
+    if isinstance(value, dict) and all(len(label) == 1 for label in value):
+        return _read_labelled(value, name, columns, output)
+    if isinstance(value, list) and len(value) <= len(_LETTERS):
+        return _read_list(value, name, columns, output, is_cell=is_cell)
+    raise RowError(
+        f"the options in `{name}` are neither a list nor labelled with letters; got "
+        f"{excerpt(value)}. {columns.present()}. To ask without them, set join_columns=false"
+    )
+
+
+def peek_options(columns: Columns, output: str | None) -> Options | str | None:
+    """Return the options of a row that can be read, and leave their columns unused."""
+    with contextlib.suppress(RowError):
+        return read_options(Columns(columns.row), output) if columns.joins else None
+    return None
+
+
+def _read_list(
+    items: list[Any], name: str, columns: Columns, output: str | None, *, is_cell: bool
+) -> Options:
+    """Read options in a list. In a table's cell, no type tells an index from a text."""
+    pairs = zip(_LETTERS, items, strict=False)  # a missing option keeps its letter
+    by_letter = {key: read_text(item, name).strip() for key, item in pairs if item is not None}
+    texts = list(by_letter.values())
+    prefixed = [
+        re.match(rf"\(?{letter} ?[).:] ?(.+)((?s:.*))", text, re.IGNORECASE)
+        for letter, text in by_letter.items()
+    ]
+    if matches := [match for match in prefixed if match] if all(prefixed) else []:
+        texts = [match[1] for match in matches]
+        by_letter = {key: m[1] + m[2] for key, m in zip(by_letter, matches, strict=True)}
+    column, gold = _peek_gold(columns, output)
+    is_typed = type(gold) is int and not is_cell
+    is_number = re.fullmatch("[0-9]{1,2}", str(gold)) is not None
+    is_index = (is_number and str(gold) not in texts) or (is_typed and _are(str, items))
+    if is_index and not 0 <= int(gold) < len(items):
+        raise RowError(
+            f"the answer {gold} is no index of the {len(items)} options, which count from 0. "
+            "Write the answers as letters, or as the options' texts"
+        )
+    may_be_index = is_cell and str(gold) in map(str, range(len(texts)))
+    if may_be_index and not is_index and texts[int(gold)] != str(gold):
+        raise RowError(
+            f"the answer {gold} may be the index or the text of one of the options "
+            f"{excerpt(texts)}. Write the answers as letters"
+        )
+    letter_of = {letter: letter for letter in by_letter}
+    has_indices = isinstance(gold, list) and _are(int, gold)
+    is_padded = is_typed and _are(str | None, items)
+    if is_index or has_indices or is_padded or column in _INDEX_COLUMNS:
+        letter_of |= {str(_LETTERS.index(letter)): letter for letter in by_letter}
+    labels = map(str, itertools.count()) if is_index or len(texts) > 26 else _LETTERS
+    return Options(by_letter, letter_of, dict(zip(labels, texts, strict=False)))
+
+
+def _read_labelled(
+    values: dict[str, Any], name: str, columns: Columns, output: str | None
+) -> Options | None:
+    """Read options that have letters or digits as labels."""
+    filled = {label.upper(): value for label, value in values.items() if not is_empty(value)}
+    by_label = {label: read_text(value, name).strip() for label, value in filled.items()}
+    if "A" in by_label and str(_peek_gold(columns, output)[1]).isdecimal():
+        items = [by_label.get(label.upper()) for label in values]
+        return _read_list(items, name, columns, output, is_cell=True)
+    has_letters = all(label in _ALPHABET for label in by_label)
+    letter_of = dict(zip(by_label, by_label if has_letters else _LETTERS, strict=False))
+    by_letter = {letter_of[label]: text for label, text in by_label.items()}
+    letter_of |= {letter: letter for letter in by_letter}
+    return Options(by_letter, letter_of, by_label) if by_label else None
+
+
+def _read_right_and_wrong(columns: Columns, output: str | None) -> Options | None:
+    """Read a right answer beside a list or several columns of wrong ones."""
+    names = _index_wrong_columns(tuple(columns.row))
+    column, right = _peek_gold(columns, output) if names else ("", None)
+    if right is None or column in REPLY_COLUMNS:
+        return None
+    wrong = [columns.row[name] for name in names]
+    if len(wrong) == 1:
+        if not str(wrong[0]).startswith("["):
+            return None
+        wrong = parse_nested(wrong[0], names[0])
+    columns.used.update(names)
+    texts = {read_text(item, column).strip() for item in (right, *wrong) if not is_empty(item)}
+    question = str(Columns(columns.row).first(QUESTION_COLUMNS)[1])
+    mixed = sorted(texts, key=lambda text: derive_seed("options", question, text))
+    return Options(dict(zip(_LETTERS, mixed, strict=False)), {}, {})
+
+
+def _find_option_columns(columns: Columns) -> dict[str, Any]:
+    """Return the options of columns such as ``A`` to ``D``, or ``option1`` and ``option2``."""
+    keys = _index_option_columns(tuple(columns.row))
+    if keys and all(len(key) == 1 for key in keys.values()):
+        gold = str(_peek_gold(columns, None)[1]).strip()
+        has_words = any(re.search(r"[^\W\d]", str(columns.row[key])) for key in keys.values())
+        if gold.strip("()").lower() not in keys and not has_words:
+            return {}  # numbers in columns `a` and `b` are more often the operands of a sum
+    return {label: columns.get(key) for label, key in keys.items()}
+
+
+@functools.lru_cache(maxsize=256)
+def _index_option_columns(names: tuple[str, ...]) -> dict[str, str]:
+    """Return the names of the option columns by label, if the labels follow each other."""
+    matches = ((_OPTION_COLUMN.fullmatch(normalize_name(name)), name) for name in names)
+    keys = dict(sorted((match[1] or match[2], name) for match, name in matches if match))
+    labels = "".join(keys)
+    is_run = labels in string.digits or string.ascii_lowercase.startswith(labels)
+    return keys if is_run and len(keys) > 1 else {}
+
+
+@functools.lru_cache(maxsize=256)
+def _index_wrong_columns(names: tuple[str, ...]) -> list[str]:
+    return [name for name in names if _WRONG_COLUMN.fullmatch(normalize_name(name))]
+
+
+def _peek_gold(columns: Columns, output: str | None) -> tuple[str, Any]:
+    names = (output,) if output else (*ANSWER_COLUMNS, *LABEL_COLUMNS, *REPLY_COLUMNS)
+    name, gold = Columns(columns.row).first(names)
+    return name, int(gold) if isinstance(gold, float) and gold.is_integer() else gold
+
+
+def _are(kind: Any, items: Iterable[Any]) -> bool:
+    return all(isinstance(item, kind) for item in items)
