@@ -119,14 +119,14 @@ def test_questions_are_trained_on_the_rows_that_are_not_scored(sums):
     assert not scored & {item.task_id for item in trained}
 
 
-def test_eval_scores_the_held_out_rows_of_a_file(pz, sums):
-    said = pz(f"eval --data {sums} --agent expert --json")
+def test_eval_scores_every_row_of_an_unseen_file_unless_told(pz, sums):
+    said = pz(f"eval --data {sums} --agent expert --env-set split=test --json")
     figures = json.loads(said.out)
     assert "layout question/answer; columns not shown to the model: Id" in said.err
     assert f"{figures['tasks']} of 30 rows are held out" in said.err
     assert (figures["success"], figures["episodes"]) == (1, figures["tasks"])
-    said = pz(f"eval --data {sums} --agent expert --env-set split=all --json")
-    assert (json.loads(said.out)["tasks"], "on training data" in said.err) == (30, True)
+    said = pz(f"eval --data {sums} --agent expert --json")
+    assert json.loads(said.out)["tasks"] == 30
     with pytest.raises(ConfigError, match="one of --env and --data"):
         pz("eval")
 
