@@ -2,7 +2,7 @@
 
 A spec is ``tiny``, ``mini`` or another name of ``NAMED``, a ``save_pretrained`` folder, a training
 run's folder, a ``.gguf`` file, ``recipe:NAME``, ``ORG/NAME[@REVISION]`` on the Hugging Face hub,
-``openai:MODEL@URL``, ``vllm:`` or ``supervised:`` before one of these, or ``scripted:REPLY|REPLY``.
+``openai:MODEL[@URL]``, ``vllm:`` or ``supervised:`` before one of these, or ``scripted:A|B``.
 Arguments of the chat template follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
 Importing this package imports neither torch nor transformers; loading a model does.
 """

@@ -53,8 +53,8 @@ KINDS: Mapping[str, Kind] = {
         "pz_agents.models.remote:supervised_model",
     ),
     "openai": Kind(
-        "openai:NAME@URL",
-        "a model behind an OpenAI-compatible server, e.g. vLLM; not trainable",
+        "openai:NAME[@URL]",
+        "a model at OpenAI, or behind a compatible server at URL; not trainable",
         "pz_agents.models.openai:openai_model",
     ),
     "scripted": Kind(

@@ -5,18 +5,21 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
-import math
 import os
 import pkgutil
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from pz_agents.models.protocol import Completion, GenerateRequest
+from pz_agents.models.reservations import FindWorst
 from pz_envs.errors import ConfigError
+
+if TYPE_CHECKING:
+    from pz_agents.models.prices import Price
 
 METER_VARIABLE = "PZ_METER"
 """Tells a run's processes who meters their API models, as JSON: ``[module:factory, argument]``."""
@@ -34,6 +37,8 @@ class Spending(NamedTuple):
 
     ``cached_tokens`` were read from the server's cache, and ``cache_write_tokens`` written to it.
     Both are part of ``prompt_tokens``, and ``reasoning_tokens`` are part of ``sampled_tokens``.
+    ``stated_nanodollars`` is the cost of the requests that have their own, as when a server states
+    it. The other two ``stated`` counts are those requests' parts of the tokens.
     """
 
     prompt_tokens: int = 0
@@ -42,6 +47,23 @@ class Spending(NamedTuple):
     reasoning_tokens: int = 0
     requests: int = 0
     cache_write_tokens: int = 0
+    stated_nanodollars: int = 0
+    stated_prompt_tokens: int = 0
+    stated_sampled_tokens: int = 0
+
+    def with_cost(self, usd: float) -> Spending:
+        """Return this spending with ``usd`` as the cost of all its tokens."""
+        return self._replace(
+            stated_nanodollars=round(usd * 1e9),
+            stated_prompt_tokens=self.prompt_tokens,
+            stated_sampled_tokens=self.sampled_tokens,
+        )
+
+    def usd(self, price: Price | None) -> float | None:
+        """Return the dollars at ``price``; None without one, unless some cost is stated."""
+        if price is not None:
+            return price.usd(self)
+        return self.stated_nanodollars / 1e9 if self.stated_prompt_tokens else None
 
 
 class Answered(NamedTuple):
@@ -59,8 +81,10 @@ def sum_spending(parts: Iterable[Spending]) -> Spending:
 class Meter:
     """Adds up spending. A subclass may hold back requests, or answer them from a log.
 
-    Its methods are called from several threads.
+    Its methods are called from several threads. ``price`` is the model's, if it has one.
     """
+
+    price: Price | None = None
 
     def __init__(self, total: Spending | None = None) -> None:
         self.total = total or Spending()
@@ -74,12 +98,9 @@ class Meter:
         """Return the answer to a client's own request, which the JSON value ``key`` identifies."""
         return ask()
 
-    def admit(self) -> None:
-        """Return when a request may be sent. It is called before every try."""
-
-    def count_affordable(self, spending: Spending) -> float:
-        """Return how many requests that take ``spending`` still fit into the payer's limit."""
-        return math.inf
+    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
+        """Return a context for one try, which is entered once its ``worst`` cost fits."""
+        return contextlib.nullcontext()
 
     def was_answered(self) -> bool:
         """Return whether the model has lately answered the same payer in another process."""
@@ -90,7 +111,7 @@ class Meter:
 
     def usd(self, spending: Spending) -> float | None:
         """Return what ``spending`` costs in dollars; None if the model has no price."""
-        return None
+        return spending.usd(self.price)
 
     def add(self, spending: Spending) -> None:
         """Count what a try has taken."""

@@ -1,10 +1,20 @@
-"""The prices of API models: how they are written, which model has which, and what tokens cost."""
+"""The prices of API models: how they are written, which model has which, and what tokens cost.
+
+A cost that the server states wins, then the user's price, and then the list price from the bundled
+data of ``genai-prices``. There a vendor is known by its URL. At any other URL, only a model without
+open weights is known: such a server must be a gateway to its vendor.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import math
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
 
 import pydantic
 
@@ -13,6 +23,15 @@ from pz_agents.models.globs import best_glob
 from pz_agents.models.metering import Spending
 from pz_envs.errors import ConfigError
 
+OPENAI_URL = "https://api.openai.com/v1"
+
+_CLOSED_WEIGHTS = re.compile(r"gpt-\d|o\d\b|chatgpt-|claude-|gemini-|grok-", re.IGNORECASE)
+_RATES = {
+    "read": "input_mtok",
+    "write": "output_mtok",
+    "cached": "cache_read_mtok",
+    "cache_write": "cache_write_mtok",
+}
 _CACHE_WRITE_FACTOR = 1.25
 """OpenAI and Anthropic bill a token that they write to their cache at this times its price."""
 
@@ -39,7 +58,15 @@ class Price(Settings):
         cached = self.read if self.cached is None else self.cached
         written = self.read * _CACHE_WRITE_FACTOR if self.cache_write is None else self.cache_write
         prompts = (spending.prompt_tokens - hits - writes) * self.read + hits * cached
-        return (prompts + writes * written + spending.sampled_tokens * self.write) / 1e6
+        unstated_share = 1 - spending.stated_prompt_tokens / max(spending.prompt_tokens, 1)
+        replies = (spending.sampled_tokens - spending.stated_sampled_tokens) * self.write
+        unstated = (prompts + writes * written) * unstated_share + replies
+        return unstated / 1e6 + spending.stated_nanodollars / 1e9
+
+    @property
+    def is_free(self) -> bool:
+        """Whether prompts and replies cost nothing."""
+        return not (self.read or self.write)
 
     def describe(self) -> str:
         """Return each price with its name."""
@@ -53,7 +80,7 @@ class Price(Settings):
         return ", ".join(f"{names[name]} ${dollars:g}" for name, dollars in given.items())
 
 
-def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
+def find_given_price(model: str | None, prices: Mapping[str, Price]) -> Price | None:
     """Return the price of the most specific glob that names ``model``, None without one.
 
     A model behind a server is matched as ``NAME`` and as ``openai:NAME``, without its address.
@@ -62,16 +89,88 @@ def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
     return None if glob is None else prices[glob]
 
 
+class KnownModel(NamedTuple):
+    """A model's context in tokens and its price; None for what is not listed.
+
+    A request whose prompt has over ``long_from`` tokens is billed at ``long_price``.
+    """
+
+    context: int | None = None
+    price: Price | None = None
+    long_from: int = 0
+    long_price: Price | None = None
+
+
+def split_address(address: str) -> tuple[str, str]:
+    """Return model and URL in ``MODEL[@URL]``; without one, ``OPENAI_BASE_URL`` or OpenAI's."""
+    if match := re.fullmatch(r"(.*?)@(https?://.*)", address):
+        return match[1], match[2]
+    return address, os.environ.get("OPENAI_BASE_URL") or OPENAI_URL
+
+
+@functools.cache
+def find_known_model(name: str, url: str) -> KnownModel:
+    """Return what is listed of the model ``name`` at ``url``."""
+    model = _find_listing(name, url)
+    if model is None:
+        return KnownModel()
+    # Where the price follows the time of day, the highest keeps a limit safe.
+    now = datetime.now(UTC)
+    hourly = (model.get_prices(now.replace(hour=hour)) for hour in range(24))
+    known = max(map(_read_prices, hourly), key=lambda k: k.price.write if k.price else 0.0)
+    return known._replace(context=model.context_window)
+
+
+def _find_listing(name: str, url: str) -> Any:
+    bare_name = name.rpartition("/")[2]
+    lookups: list[tuple[str, str | None]] = []
+    if url.startswith("https://"):
+        lookups.append((name, url))
+    if _CLOSED_WEIGHTS.match(bare_name):
+        lookups.append((bare_name, None))
+    for reference, vendor_url in lookups:
+        from genai_prices.data_snapshot import get_snapshot  # its data take a while to load
+
+        with contextlib.suppress(LookupError):
+            return get_snapshot().find_provider_model(reference, None, None, vendor_url)[1]
+    return None
+
+
+def _read_prices(listed: Any) -> KnownModel:
+    """Return the prices of tokens in one of the package's ``ModelPrice``."""
+    rates = {
+        name: rate for name, key in _RATES.items() if (rate := getattr(listed, key)) is not None
+    }
+    if not rates.keys() >= {"read", "write"}:
+        return KnownModel()
+    base = {name: float(getattr(rate, "base", rate)) for name, rate in rates.items()}
+    tiers = {name: rate.tiers for name, rate in rates.items() if getattr(rate, "tiers", None)}
+    if not tiers:
+        return KnownModel(price=Price(**base))
+    highest = {name: float(steps[-1].price) for name, steps in tiers.items()}
+    start = min(steps[0].start for steps in tiers.values())
+    return KnownModel(price=Price(**base), long_from=start, long_price=Price(**base | highest))
+
+
+def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
+    """Return the price that ``prices`` give the spec ``model``, else its list price, else None."""
+    given = find_given_price(model, prices)
+    if given is not None or not (model and model.startswith("openai:")):
+        return given
+    address = model.removeprefix("openai:").partition("?")[0]
+    return find_known_model(*split_address(address)).price
+
+
 def sum_usd(costs: Sequence[tuple[Spending, Price | None]]) -> float | None:
     """Return the dollars of each spending at its price, in all; None if one has no price."""
-    dollars = [price.usd(spending) for spending, price in costs if price]
+    dollars = [usd for spending, price in costs if (usd := spending.usd(price)) is not None]
     return math.fsum(dollars) if len(dollars) == len(costs) else None
 
 
 def without_address(model: str) -> str:
-    """Return a model's spec without its URL. The name may have ``@`` and ``:`` itself."""
+    """Return a model's spec without URL and options. The name may have ``@`` and ``:`` itself."""
     return (
-        re.split(r"@https?://", model)[0]
+        re.split(r"@https?://|\?", model)[0]
         if model.startswith("openai:")
         else model.partition("@")[0]
     )

@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from pz_agents.models.chat.tokenizer import ChatTokenizer
     from pz_agents.models.chat.tool_calls import ToolFormat
 
+API_REPLY_TOKENS = 32_768
+"""An API model's default reply limit, with room to think. It is lowered to fit the context."""
+
 
 @unpickle_with_defaults
 @dataclass(frozen=True, slots=True, eq=False)
@@ -123,6 +126,11 @@ def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion)
         "other_cut": sum(completion.finish == "length" for completion in completions),
     }
     return {**notes, **{name: notes.get(name, 0) + number for name, number in added.items()}}
+
+
+def reserve_reply(limit: int, context: int) -> int:
+    """Return the tokens of ``context`` that a prompt must leave for a reply with this limit."""
+    return min(limit, context // 4) if limit == API_REPLY_TOKENS else limit
 
 
 def tokens_to_stop(

@@ -145,15 +145,10 @@ class Throttle:
 
     Args:
         given: the most open requests; None adapts it to the server.
-        overdraft: how many open requests may pass the payer's limit.
-
-    Attributes:
-        affordable: how many requests still fit into the payer's limit.
     """
 
-    def __init__(self, given: int | None = None, overdraft: int = FIRST_LIMIT) -> None:
-        self.affordable = math.inf
-        self.given, self._overdraft = given, overdraft
+    def __init__(self, given: int | None = None) -> None:
+        self.given = given
         self._adaptive = AdaptiveLimit()
         self._open = 0
         self._changed = threading.Condition()
@@ -161,7 +156,7 @@ class Throttle:
     @property
     def limit(self) -> int:
         """The most open requests now."""
-        return int(min(self.given or self._adaptive.value, self._overdraft + self.affordable))
+        return self.given or self._adaptive.value
 
     @contextlib.contextmanager
     def request(self) -> Iterator[Ticket]:

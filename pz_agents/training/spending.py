@@ -1,8 +1,8 @@
 """The dollars of a training run: every API model that it loads is metered, in any of its processes.
 
 ``spending.json`` holds what each model has billed since the run began, with the limit and the
-prices. These are no settings: a run may go on with others. Past the limit no request is sent, so
-a run exceeds it only by the requests that were open. Replies since the last checkpoint are logged
+prices. These are no settings: a run may go on with others. Open requests must fit the limit at
+their worst, so a run exceeds it by one at most. Replies since the last checkpoint are logged
 in ``.replies/``, and a resumed run gets them again without paying.
 """
 
@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 from urllib.parse import parse_qsl
 
 import pydantic
@@ -34,7 +34,14 @@ from pz_agents.models.metering import (
     pass_on_meter,
     sum_spending,
 )
-from pz_agents.models.prices import Price, override_prices, price_of, sum_usd, without_address
+from pz_agents.models.prices import (
+    Price,
+    find_given_price,
+    override_prices,
+    price_of,
+    sum_usd,
+    without_address,
+)
 from pz_agents.models.reply_log import (
     TRANSPORT_OPTIONS,
     LoggingMeter,
@@ -42,6 +49,7 @@ from pz_agents.models.reply_log import (
     read_replies,
     wait_for_replies,
 )
+from pz_agents.models.reservations import FindWorst, Reservations
 from pz_agents.training._run_files import read_json
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import ConfigError, PzError
@@ -51,6 +59,7 @@ SPENDING = "spending.json"
 REPLIES = ".replies"  # it is deleted, so no folder of a user may have its name
 
 _REFUSAL = ".limit-reached"
+_OPEN = ".open-requests"
 _READING = threading.Lock()
 
 
@@ -61,7 +70,7 @@ class Bill(Settings):
     """The limit of the whole run, in dollars; None: there is none."""
 
     prices: Mapping[str, Price] = {}
-    """The price of each model, by a glob of its name."""
+    """The price of each model, by a glob of its name: those given, and the list prices used."""
 
     models: Mapping[str, Spending] = {}
     """What each model has billed, by its spec without the address."""
@@ -78,7 +87,7 @@ class Bill(Settings):
     def list_costs(self, prices: Mapping[str, Price]) -> list[tuple[Spending, Price | None]]:
         """Return each model's spending with its price, from ``prices`` before its own."""
         return [
-            (spending, price_of(model, prices) or price_of(model, self.prices))
+            (spending, find_given_price(model, prices) or find_given_price(model, self.prices))
             for model, spending in self.models.items()
         ]
 
@@ -118,8 +127,7 @@ class RunMeter(LoggingMeter):
     def __init__(self, run: Mapping[str, Any], spec: str) -> None:
         self._folder, self._model = Path(run["folder"]), without_address(spec)
         self._terms = Bill(**run["terms"])
-        self._is_worker = run.get("process") != os.getpid()
-        self._price = price_of(spec, self._terms.prices)
+        self.price = price_of(spec, self._terms.prices)
         if self._terms.max_usd is not None:
             check_priced(spec, self._terms.prices)
         address, _, query = spec.partition("?")
@@ -130,56 +138,47 @@ class RunMeter(LoggingMeter):
         # They are read at the first request: `resume="never"` may yet set the old run aside.
         super().__init__(log, earlier=functools.partial(_find_earlier_replies, log, name))
 
-    def admit(self) -> None:
-        """Raise ``LimitReachedError`` if the run may send no more requests."""
-        if reason := self._find_stop():
-            self._write(Spending())  # a later call without a limit keeps this one
-            (self._folder / _REFUSAL).write_text(reason, "utf-8")
-            raise LimitReachedError(reason)
-
-    def count_affordable(self, spending: Spending) -> float:
-        """Return how many such requests the limit has room for; 0 in one of several workers."""
-        limit, usd = self._terms.max_usd, self.usd(spending)
-        if limit is None or self._is_free:
-            return math.inf
-        return 0.0 if self._is_worker or not usd else max(limit - self._sum_usd(), 0.0) / usd
+    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
+        """Wait until the run's limit has room; raise ``LimitReachedError`` if it is spent."""
+        if self._terms.max_usd is None or not worst().usd:
+            return contextlib.nullcontext()
+        return Reservations(self._folder / _OPEN, "run", {"run"}).hold(worst, self._find_left)
 
     def add(self, spending: Spending) -> None:
         """Count what a try has taken, in the run's file."""
         super().add(spending)
         self._write(spending)
 
-    def usd(self, spending: Spending) -> float | None:
-        """Return what ``spending`` costs in dollars; None if the model has no price."""
-        return None if self._price is None else self._price.usd(spending)
-
     def was_answered(self) -> bool:
         """Return whether any process of the run has lately got an answer of this model."""
         spending = read_bill(self._folder).models.get(self._model, Spending())
         return spending.requests > 0 and is_recent(self._folder / SPENDING)
 
-    @property
-    def _is_free(self) -> bool:
-        return self._price is not None and not (self._price.read or self._price.write)
+    def _find_left(self) -> dict[str, float]:
+        limit = self._terms.max_usd or 0.0
+        costs = read_bill(self._folder).list_costs(self._terms.prices)
+        usd = math.fsum(spending.usd(price) or 0.0 for spending, price in costs)
+        if usd >= limit:
+            spent = f"the run has spent ${usd:,.4f} of its limit of ${limit:g}"
+            self._stop(f"{spent}. To go on: --max-usd MORE")
+        return {"usd": limit - usd}
 
-    def _sum_usd(self) -> float:
-        bill = read_bill(self._folder)
-        priced = ((price_of(name, self._terms.prices), part) for name, part in bill.models.items())
-        return math.fsum(price.usd(spending) for price, spending in priced if price)
-
-    def _find_stop(self) -> str | None:
-        limit = self._terms.max_usd
-        if limit is None or self._is_free or (usd := self._sum_usd()) < limit:
-            return None
-        return f"the run has spent ${usd:,.4f} of its limit of ${limit:g}. To go on: --max-usd MORE"
+    def _stop(self, reason: str) -> NoReturn:
+        self._write(Spending())  # a later call without a limit keeps this one
+        (self._folder / _REFUSAL).write_text(reason, "utf-8")
+        raise LimitReachedError(reason)
 
     def _write(self, spending: Spending) -> None:
         """Add to the file that all processes share. It is not synced: that takes too long."""
         self._folder.mkdir(parents=True, exist_ok=True)
         with self._lock, locked(self._folder / ".spending.lock"):
-            models = dict(read_bill(self._folder).models)
+            bill = read_bill(self._folder)
+            models, prices = dict(bill.models), override_prices(bill.prices, self._terms.prices)
+            if self.price and not find_given_price(self._model, prices):
+                prices[self._model] = self.price  # a list price follows from the address
             models[self._model] = sum_spending((models.get(self._model, Spending()), spending))
-            values = {**self._terms.model_dump(), FORMAT_KEY: FORMAT_VERSION, "models": models}
+            terms = self._terms.model_copy(update={"prices": prices})
+            values = {**terms.model_dump(), FORMAT_KEY: FORMAT_VERSION, "models": models}
             temporary = self._folder / f".{SPENDING}"
             temporary.write_text(json.dumps(values), "ascii")
             temporary.replace(self._folder / SPENDING)
@@ -226,7 +225,7 @@ def meter_run(
     limit = before.max_usd if max_usd is None else max_usd
     given = {"max_usd": limit, "prices": override_prices(before.prices, prices)}
     terms = parse_settings(Bill, given, "train").model_dump()
-    run = {"folder": place, "terms": terms, "start": time.time_ns(), "process": os.getpid()}
+    run = {"folder": place, "terms": terms, "start": time.time_ns()}
     with pass_on_meter(kind, run):
         try:
             yield

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from pz_agents.models.metering import sum_spending
-from pz_agents.models.prices import find_unused, price_of, without_address
+from pz_agents.models.prices import find_unused, price_of, sum_usd, without_address
 from pz_agents.rollout.overlap import SLOW_AGENT
 from pz_agents.sdk.changes import CHANGED, STATE_CHANGED
 from pz_agents.sdk.sharing import SHARED
@@ -37,8 +37,9 @@ def uses_api(job: Job) -> bool:
 def list_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
     """Yield each API model's price as it was read, and a line for those that apply to no model."""
     models = {model for spec in specs for model in (spec.model, *api_models(spec)) if model}
-    for model in sorted({without_address(model) for spec in specs for model in api_models(spec)}):
-        if price := price_of(model, matrix.prices):
+    by_name = {without_address(model): model for spec in specs for model in api_models(spec)}
+    for model in sorted(by_name):
+        if price := price_of(by_name[model], matrix.prices):
             is_odd = (price.cached or 0) > price.read or price.read == 0 < price.write
             hint = ". If that is wrong, write decimals with a point: 0.4,1.6" * is_odd
             yield f"price of {model} for a million tokens: {price.describe()}{hint}"
@@ -86,15 +87,14 @@ def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterat
     billed = []
     for job in {job.id: job for job in jobs if job.spec.trains or uses_api(job)}.values():
         folder = store.cell_folder(runs, job.id)
-        trained = read_bill(folder / store.TRAIN).models
-        billed += [(spent, price_of(model, matrix.prices)) for model, spent in trained.items()]
+        billed += read_bill(folder / store.TRAIN).list_costs(matrix.prices)
         billed += bill_others(folder, job.spec, matrix.prices)
         if spending := read_spending(folder):
             billed.append((spending, price_of(job.spec.model, matrix.prices)))
     if billed:
         total = sum_spending(spending for spending, _ in billed)
-        dollars = [price.usd(spending) for spending, price in billed if price]
-        cost = f"${sum(dollars):,.4f}" if len(dollars) == len(billed) else "(no --price)"
+        usd = sum_usd(billed)
+        cost = "(no --price)" if usd is None else f"${usd:,.4f}"
         writes = f", {total.cache_write_tokens:,} cache writes" * bool(total.cache_write_tokens)
         yield (
             f"API total: {cost} for {total.requests:,} requests, {total.prompt_tokens:,} prompt "

@@ -1,8 +1,8 @@
 """What the API models of a matrix have billed, and what they may.
 
 The runner hands its ``Allowance`` to each cell, whose processes check it before every request. The
-store's ledger tells them whose bills to read again, whichever command measures that cell. So all
-commands together pass a limit only by the requests that were open at that moment.
+store's ledger tells them whose bills to read again, whichever command measures that cell. Open
+requests must fit at their worst, so all commands together pass a limit by one request at most.
 """
 
 from __future__ import annotations
@@ -10,19 +10,20 @@ from __future__ import annotations
 import contextlib
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from pz_agents.models.metering import Spending
 from pz_agents.models.prices import Price, price_of
+from pz_agents.models.reservations import FindWorst, Reservations
 from pz_agents.models.transport import drop_transport
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.spending import read_bill
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.job import Job
-from pz_bench.store.sharing import Ledger
+from pz_bench.store.sharing import SHARED, Ledger
 from pz_bench.store.spending import read_spending
 from pz_envs.errors import PzError
 from pz_envs.files import write_atomic
@@ -122,25 +123,22 @@ class Allowance:
 
     def find_stop(self) -> str | None:
         """Return why no more requests are sent; None while they are."""
-        self._follow_ledger()
-        for unit, most in self.left.items():
-            if self._sum(unit) > most:
+        for unit, left in self.find_left().items():
+            if left < 0:
                 return describe_stop(unit, self.limits[unit])
         return None
 
-    def count_affordable(self, spending: Spending, price: Price | None) -> float:
-        """Return how many such requests fit into one cell's equal share of what is left."""
+    def find_left(self) -> dict[str, float]:
+        """Return what may still be billed, by unit; it is negative once a limit is passed."""
         self._follow_ledger()
-        costs = {
-            "usd": price.usd(spending) if price else 0.0,
-            "tokens": spending.prompt_tokens + spending.sampled_tokens,
-        }
-        counts = [
-            max(most - self._sum(unit), 0.0) / costs[unit]
-            for unit, most in self.left.items()
-            if costs[unit]
-        ]
-        return min(counts, default=math.inf) / max(len(self.bills), 1)
+        return {unit: most - self._sum(unit) for unit, most in self.left.items()}
+
+    def reserve(
+        self, cell_id: str, worst: FindWorst, find_left: Callable[[], Mapping[str, float]]
+    ) -> contextlib.AbstractContextManager[None]:
+        """Return a context in which a cell's request is open, beside those of the other cells."""
+        open_requests = Reservations(self.runs / SHARED / "requests", cell_id, self.bills)
+        return open_requests.hold(worst, find_left)
 
     def _sum(self, unit: str) -> float:
         return math.fsum(bill.get(unit, 0.0) for bill in self.bills.values())

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from pz_agents.errors import ModelError
 from pz_agents.models.metering import Meter, pass_on_meter
+from pz_agents.models.reservations import FindWorst
 from pz_agents.rollout.probe import Move, Script, make_random_script, play_script
 from pz_agents.types import Episode, Turn
 from pz_envs import catalog
@@ -161,7 +162,7 @@ class _NoRequests(Meter):
     def __init__(self, argument: object, spec: str) -> None:
         super().__init__()
 
-    def admit(self) -> None:
+    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
         raise ModelError("the game asks an API model, and a plan sends no request")
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import math
 import signal
 import threading
 import time
@@ -21,8 +20,9 @@ from typing import Any
 
 from pz_agents.errors import LimitReachedError, ModelError
 from pz_agents.models.metering import Spending, is_recent, list_api_models
-from pz_agents.models.prices import Price, price_of
+from pz_agents.models.prices import price_of
 from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before, wait_for_replies
+from pz_agents.models.reservations import FindWorst
 from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import RunMeter, check_priced, meter_run
 from pz_bench.cell import CellSpec
@@ -38,8 +38,6 @@ from pz_envs.files import write_atomic
 REPLIES = "replies.jsonl"
 
 _FRESH = "fresh.json"
-_FREE = Price(read=0, write=0)
-_POLL_SECONDS = 0.05
 _STOP_SECONDS = 60.0
 
 
@@ -55,34 +53,30 @@ class CellMeter(LoggingMeter):
         self.is_stopped = False
         self._folder, self._other_model = folder, other_model
         self._ledger, self._allowance = Ledger(folder.parent), read_allowance(folder)
-        self._price = _FREE
         if self._allowance is not None:
             model = other_model or read_cell(folder).spec.model
-            self._price = price_of(model, self._allowance.prices) or _FREE
+            self.price = price_of(model, self._allowance.prices)
 
-    def admit(self) -> None:
-        """Wait while a limit is passed: the runner then stops the cell.
+    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
+        """Wait until the allowance has room. Once a limit is passed, the runner stops the cell.
 
         Raises:
             ModelError: the cell is stopped.
         """
-        while not self.is_stopped:
-            with self._lock:
-                if self._allowance is None or self._allowance.find_stop() is None:
-                    return
-            time.sleep(_POLL_SECONDS)
-        raise ModelError("the cell is stopped, so it sends no more requests")
+        if self._allowance is None or not self._allowance.left:
+            self._check_running()
+            return contextlib.nullcontext()
+        return self._allowance.reserve(self._folder.name, worst, self._find_left)
 
-    def count_affordable(self, spending: Spending) -> float:
-        """Return how many such requests the cell's share of the allowance has room for."""
-        if self._allowance is None:
-            return math.inf
+    def _find_left(self) -> dict[str, float]:
+        assert self._allowance is not None
+        self._check_running()
         with self._lock:
-            return self._allowance.count_affordable(spending, self._price)
+            return self._allowance.find_left()
 
-    def usd(self, spending: Spending) -> float | None:
-        """Return what ``spending`` costs at the matrix's price; None without one."""
-        return None if self._price == _FREE else self._price.usd(spending)
+    def _check_running(self) -> None:
+        if self.is_stopped:
+            raise ModelError("the cell is stopped, so it sends no more requests")
 
     def add(self, spending: Spending) -> None:
         """Count what a try has taken, in the cell's file and in the ledger."""
@@ -115,9 +109,11 @@ class TrainingMeter(RunMeter):
         if self._allowance is not None and "usd" in self._allowance.limits:
             check_priced(spec, self._terms.prices)
 
-    def count_affordable(self, spending: Spending) -> float:
-        """Return 0 under a limit, which the training's processes share with all cells."""
-        return 0.0 if self._allowance is not None and self._allowance.limits else math.inf
+    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
+        """Wait until the allowance has room; raise ``LimitReachedError`` if it is spent."""
+        if self._allowance is None or not self._allowance.left:
+            return contextlib.nullcontext()
+        return self._allowance.reserve(self._cell.name, worst, self._find_left)
 
     def add(self, spending: Spending) -> None:
         """Count what a try has taken, in the run's file and in the ledger."""
@@ -132,9 +128,13 @@ class TrainingMeter(RunMeter):
         """Show in the cell's progress that a request waits."""
         mark_rate_limit(self._cell, seconds)
 
-    def _find_stop(self) -> str | None:
+    def _find_left(self) -> dict[str, float]:
+        assert self._allowance is not None
         with self._lock:
-            return None if self._allowance is None else self._allowance.find_stop()
+            left = self._allowance.find_left()
+            if reason := self._allowance.find_stop():
+                self._stop(reason)
+        return left
 
 
 def _find_first_spec(folder: Path, model: str) -> str:

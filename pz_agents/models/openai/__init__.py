@@ -9,7 +9,7 @@ played and not trained on. Tokens are counted as the server counts them.
 Requests run side by side, through one ``Connection``, and each leaves a ``Record``. Whether equal
 seeds give equal samples is up to the server.
 
-A spec reads ``openai:MODEL@URL?tokenizer=FOLDER&timeout=60``; the options are the fields of
+A spec reads ``openai:MODEL[@URL]?tokenizer=FOLDER&timeout=60``; the options are the fields of
 ``ServerSettings``.
 """
 
@@ -19,6 +19,7 @@ import contextlib
 import functools
 import json
 import logging
+import re
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -31,17 +32,16 @@ import pydantic
 
 from pz_agents._interleave import let_others_run
 from pz_agents.config import Settings
-from pz_agents.errors import FilteredError, ModelError, RefusedError
+from pz_agents.errors import FilteredError, ModelError, NoAccessError, RefusedError
 from pz_agents.models._specs import parse_name
 from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.metering import Answered, Meter, Spending
 from pz_agents.models.openai.connection import (
-    USUAL_KEY,
+    AZURE_ADVICE,
     Connection,
     OutOfTokensError,
     TooLongError,
-    bill,
 )
 from pz_agents.models.openai.context import ContextLength, Trial
 from pz_agents.models.openai.pieces import PieceTokenizer
@@ -59,6 +59,7 @@ from pz_agents.models.openai.replies import (
     first_choice,
     read_finish,
     read_reply,
+    read_sampled_text,
     read_tool_calls,
     read_usage,
     restore_stop,
@@ -74,13 +75,16 @@ from pz_agents.models.openai.responses import (
     write_request,
 )
 from pz_agents.models.openai.stopping import StopSender
+from pz_agents.models.prices import find_known_model, split_address
 from pz_agents.models.protocol import (
+    API_REPLY_TOKENS,
     ChatModel,
     Completion,
     GenerateRequest,
     Message,
     Usage,
     check_request,
+    reserve_reply,
 )
 from pz_agents.models.records import Record, note_record
 from pz_agents.models.stop_texts import has_answer
@@ -96,10 +100,12 @@ _ADAPTABLE: Mapping[str, type | tuple[type, ...]] = {
     **dict.fromkeys(("stop", "verbosity", "store", "metadata", "prompt_cache_key"), object),
 }
 """A program's fields that are adapted once the server refuses them, if they have these types."""
-_NO_REASONING = ("reasoning_effort", "none")
+_NO_REASONING = {"reasoning_effort": "none"}
+_ADAPTABLE_VALUES = (*_NO_REASONING.items(), ("n", 1))
 _OWN_FIELDS = frozenset({"model", "messages", "prompt", "stream", "n"})
 _NO_CHANGES = frozenset({"model", "messages", "seed", "stop", *TOKEN_LIMITS})
 """Fields that are not compared one by one. No protocol has a seed, and pz applies stops itself."""
+_THOUGHT = re.compile(r"\s*<think>\s*(?!</think>)\S")
 _THREAD_NAME = "pz-request"
 _RECORD = "pz_record"
 """The key under which a relayed request's record is logged with its fields."""
@@ -115,7 +121,7 @@ class ServerSettings(Settings):
     tokenizer: Path | None = None
     """Folder of the model's tokenizer; with it, token ids are sent and received."""
     context: int | None = pydantic.Field(None, ge=64)
-    """Most tokens of prompt and reply; None: what the server's `/models` tells, else 32,768."""
+    """Most tokens of prompt and reply; None: what the server tells, or the vendor lists."""
     leave_out: str = ""
     """Fields that are not sent, with commas between: `seed,top_p`."""
     timeout: float = pydantic.Field(120.0, gt=0)
@@ -135,8 +141,9 @@ class ServerSettings(Settings):
     """More fields of every request, as a JSON object. They replace pz's fields of their name."""
     api: Literal["chat", "responses"] = "chat"
     """Which API is called: Chat Completions, or Responses."""
-    key_env: str = pydantic.Field(USUAL_KEY, pattern=r"^[A-Za-z_]\w*$")
-    """The environment variable that holds the API key."""
+    key_env: str | None = pydantic.Field(None, pattern=r"^[A-Za-z_]\w*$")
+    """The environment variable that holds the API key. None: `OPENAI_API_KEY` at OpenAI and at
+    `OPENAI_BASE_URL`, and no key at any other server."""
 
     @pydantic.field_validator("extra_body")
     @classmethod
@@ -157,17 +164,19 @@ def openai_model(spec: str, *, device: str | None = None) -> OpenAIModel:
 
 
 def parse_spec(spec: str) -> tuple[str, str, ServerSettings]:
-    """Return model, URL and settings in ``openai:MODEL@URL?option=value``.
+    """Return model, URL and settings in ``openai:MODEL[@URL]?option=value``.
 
     Raises:
-        ModelError: there is no model, no URL, or an option that does not exist.
+        ModelError: there is no model, a wrong URL, or an option that does not exist.
     """
+    if "api-version=" in spec:
+        raise ModelError(f"`{spec}` has no option api-version. {AZURE_ADVICE}")
     address, settings = parse_name(spec, ServerSettings)
-    model, _, url = address.rpartition("@")
-    if not model or not url.startswith(("http://", "https://")):
+    model, url = split_address(address)
+    if not model or (model == address and re.search("@|://", model)):
         raise ModelError(
-            f"`{spec}` names no served model. Write openai:MODEL@http://host:port/v1, with "
-            "?tokenizer=FOLDER for token ids"
+            f"`{spec}` names no served model. Write openai:MODEL for OpenAI's, or "
+            "openai:MODEL@http://host:port/v1"
         )
     return model, url, settings
 
@@ -207,7 +216,7 @@ class OpenAIModel(ChatModel):
         self._left_out = frozenset(name.strip() for name in settings.leave_out.split(","))
         own_limit = settings.concurrency if "concurrency" in settings.model_fields_set else None
         limit = min(filter(None, (own_limit, read_concurrency())), default=None)
-        self.throttle = Throttle(limit, overdraft=settings.concurrency)
+        self.throttle = Throttle(limit)
         self.concurrent_requests = limit or MAX_LIMIT
         # A request keeps its place here between its tries, so a rate limit lets no others in.
         self._free_requests = threading.Semaphore(self.concurrent_requests)
@@ -220,10 +229,12 @@ class OpenAIModel(ChatModel):
             left_out=self._left_out,
             key_env=settings.key_env,
             throttle=self.throttle,
+            complete_usage=self._complete_usage,
         )
         self._lock = threading.Lock()
+        listed_context = find_known_model(name, url).context
         self._context = ContextLength(
-            name, settings.context, lambda: read_context(self._connection.card)
+            name, settings.context, lambda: read_context(self._connection.card) or listed_context
         )
         self._fitting = threading.local()  # has a `trial` during `fit_context`
         self._extra_fields = settings.model_dump(include={"reasoning_effort"}, exclude_none=True)
@@ -280,8 +291,10 @@ class OpenAIModel(ChatModel):
             # A chat with tools is shortened here, and only once the context is known.
             has_tools = not self.tells_ids and self._pieces.tools(request.prompt_ids)
             checked = replace(request, prompt_ids=request.prompt_ids[:1], max_new_tokens=1)
+            reply = reserve_reply(request.max_new_tokens, self.max_context)
+            checked = checked if has_tools else replace(request, max_new_tokens=reply)
             with self._noting_failure(request.seed), _closing(Record(self.name)):
-                check_request(self, checked if has_tools else request, " (option `context`)")
+                check_request(self, checked, " (option `context`)")
         if not requests:
             return []
         neutral = list_neutral_filters(self._connection.card)
@@ -322,7 +335,7 @@ class OpenAIModel(ChatModel):
             name: fixed.pop(name)
             for name, value in list(fixed.items())
             if isinstance(value, _ADAPTABLE.get(name, ()))
-            or (name, value) == _NO_REASONING
+            or (name, value) in _ADAPTABLE_VALUES
             or name in self._left_out
         }
         try:
@@ -380,7 +393,6 @@ class OpenAIModel(ChatModel):
     def _pass_on(
         self, fixed: Mapping[str, Any], fields: Mapping[str, Any], record: Record, *, native: bool
     ) -> Answered:
-        size = record.sent_tokens
         if native:
             answered = self._send("/responses", fixed, fields, record, _nest_effort)
         else:
@@ -390,7 +402,6 @@ class OpenAIModel(ChatModel):
             answer = read_response(answer, limit=read_token_limit(answered.sent))
         choice = self._choice(answer, "message")
         message = choice["message"]
-        self._bill(answer, size, len(self.encode(_sampled_text(message))), record)
         finish = "filtered" if describe_withheld(choice) else read_finish(choice)
         calls = len(read_tool_calls(message))
         record.add_reply(finish, *read_reply(message), calls, choice.get(COMMENTARY, ""))
@@ -399,20 +410,20 @@ class OpenAIModel(ChatModel):
     def _complete(
         self, request: GenerateRequest, neutral: Mapping[str, float], trial: Trial
     ) -> Completion:
+        trial.has_default_reply = request.max_new_tokens == API_REPLY_TOKENS
         ask = self._by_ids if self.tells_ids else self._by_chat
         with _closing(Record(self.name, sent_tokens=len(request.prompt_ids))) as record:
             try:
                 completion = ask(request, {**neutral, **_sampling(request)}, record, trial)
             except OutOfTokensError:
-                usage = self._bill(None, len(request.prompt_ids), request.max_new_tokens, record)
+                usage = Usage(len(request.prompt_ids), read_token_limit(record.fields) or 0)
                 completion = Completion(_NO_IDS, _NO_LOG_PROBS, "", "length", self.version, usage)
                 record.add_reply("length", "")
         if completion.finish == "length" and not (completion.text or completion.tool_calls):
             self._warn_once(
                 "the model `%s` spent all %d tokens of a reply on reasoning, and gave no answer. "
-                "Allow more: `--set agent_kwargs.max_new_tokens=8192` for pz-bench, "
-                "`--set max_new_tokens=8192` for pz-agents. Competition math needs 32768",
-                request.max_new_tokens,
+                "Raise `max_new_tokens`, or lower ?reasoning_effort",
+                read_token_limit(record.fields) or request.max_new_tokens,
             )
         return replace(completion, record=record.to_json())
 
@@ -435,12 +446,13 @@ class OpenAIModel(ChatModel):
             "stop_token_ids": sorted(stops),
         }
         prompt = np.asarray(request.prompt_ids).tolist()
-        size, reserved = len(prompt), request.max_new_tokens
+        size = len(prompt)
+        reserved = self._context.estimate(trial).bound_reply(size, request.max_new_tokens)
+        fields["max_tokens"] = reserved
         try:
             answer = self._send("/completions", {"prompt": prompt}, fields, record).answer
         except TooLongError as error:
-            trial.is_doubtful |= error.is_guess
-            self._context.note_refusal(trial, error.context, size, reserved)
+            self._context.note_refusal(trial, error, size, reserved)
             raise
         self._context.note_answer(trial, size, reserved, size)
         choice = self._choice(answer, "text")
@@ -448,7 +460,7 @@ class OpenAIModel(ChatModel):
         ids = np.asarray(choice.get("token_ids") or (), np.int32)
         log_probs = _NO_LOG_PROBS
         told = (choice.get("logprobs") or {}).get("token_logprobs")
-        usage = self._bill(answer, size, len(ids) or len(self.encode(choice["text"])), record)
+        usage = Usage(*self._complete_usage(answer, size)[:2])
         if count := self._stop_rule(request).count_tokens(ids):
             ids, told, finish = ids[:count], told and told[:count], "stop"
         by_id = len(ids) > 0 and int(ids[-1]) in stops
@@ -477,8 +489,7 @@ class OpenAIModel(ChatModel):
         answer, _ = ask(sampling) if request.stops_anywhere else self._stops.ask(sampling, ask)
         choice = self._choice(answer, "message")
         message, finish = choice["message"], read_finish(choice)
-        sampled = len(self.encode(_sampled_text(message)))
-        usage = self._bill(answer, len(request.prompt_ids), sampled, record)
+        usage = Usage(*self._complete_usage(answer, len(request.prompt_ids))[:2])
         self._check_reply(choice, record)
         text, thought = read_reply(message)
         calls = read_tool_calls(message)
@@ -513,26 +524,29 @@ class OpenAIModel(ChatModel):
         """
         offered = {"tools": list(map(_without_return, tools))} if tools else {}
         of_tools = len(self.render([], tools=tools)) - 1 if tools else 0
-        size, reserved = len(request.prompt_ids) - of_tools, request.max_new_tokens + of_tools
+        size = len(request.prompt_ids) - of_tools
         refusal = None
         while True:
             context = self._context.estimate(trial)
+            reserved = reserve_reply(request.max_new_tokens, context.ids) + of_tools
             if context.tokens is not None and size + reserved > context.ids:
                 room = context.ids - reserved
                 if not trial.is_rewritten and (shorter := self._drop_oldest(messages, room)):
                     messages, size = shorter, len(self.render(shorter))
                 elif refusal:
                     raise refusal
+            prompt = size + of_tools
+            reply = context.bound_reply(prompt, request.max_new_tokens)
             try:
                 fixed = {"messages": fill_empty(messages), **offered}
-                answered = self._send_chat(fixed, sampling, record)
+                answered = self._send_chat(fixed, {**sampling, "max_tokens": reply}, record)
             except TooLongError as error:
-                trial.is_doubtful |= error.is_guess
-                self._context.note_refusal(trial, error.context, size, reserved)
+                self._context.note_refusal(trial, error, size, reply + of_tools)
                 refusal = error
             else:
-                prompt = size + of_tools
-                self._context.note_answer(trial, prompt, request.max_new_tokens, record.read_tokens)
+                self._context.note_answer(trial, prompt, reply, record.read_tokens)
+                if trial.is_doubtful and size < trial.refused_prompt:
+                    record.cut_at = context.ids  # by no limit of the model's own
                 return answered
 
     def _check_reply(self, choice: Choice, record: Record) -> None:
@@ -573,6 +587,9 @@ class OpenAIModel(ChatModel):
         """Return the chat completion for a chat request, through the model's ``api``."""
         if self._template_arguments:
             adaptable = {**adaptable, "chat_template_kwargs": self._template_arguments}
+        if self._settings.enable_thinking is False:  # Ollama has only this switch
+            adaptable = {**_NO_REASONING, **adaptable}
+        self._check_ignored_fields(adaptable)
         if self.api == "chat":
             answer, sent = self._send("/chat/completions", fixed, adaptable, record)
         else:
@@ -581,7 +598,26 @@ class OpenAIModel(ChatModel):
             answer = read_response(answer, sent.get("stop"), read_token_limit(sent))
         if "chat_template_kwargs" in sent:
             record.changed = {**record.changed, **self._template_arguments}
+        if self._settings.enable_thinking is False and _has_own_thought(answer, fixed):
+            raise NoAccessError(
+                f"{self.name} thinks despite enable_thinking=false: {self._url} or the model has "
+                "no such switch. Leave the option out, or take a model that does not think"
+            )
         return Answered(answer, sent)
+
+    def _check_ignored_fields(self, fields: Mapping[str, Any]) -> None:
+        """Refuse what Anthropic's compatible API would take, and then not do."""
+        card = self._connection.card
+        has_its_card = card.get("type") == "model" and "display_name" in card
+        if not (has_its_card or self._url.startswith("https://api.anthropic.com")):
+            return
+        if "reasoning_effort" in self._extra_fields:
+            raise NoAccessError(
+                f"{self._url} ignores reasoning_effort. Leave it out, and give Anthropic's own "
+                "field `thinking` in ?extra_body"
+            )
+        if ({**fields, **self._extra_fields}.get("temperature") or 0) > 1:
+            raise NoAccessError(f"{self._url} takes any temperature above 1 for 1. Set at most 1")
 
     def _send(
         self,
@@ -617,14 +653,18 @@ class OpenAIModel(ChatModel):
                     return shorter
         return []
 
-    def _bill(self, answer: Any, size: int, sampled: int, record: Record) -> Usage:
-        """Return what a request took. The estimates count where ``answer`` tells no tokens."""
+    def _complete_usage(self, answer: Any, size: int) -> Spending:
+        """Return what a prompt of ``size`` ids took; estimates stand for what is not told."""
         told = read_usage(answer)
-        usage = Usage(told.prompt_tokens or size, told.sampled_tokens or sampled)
-        untold = (usage[0] - told.prompt_tokens, usage[1] - told.sampled_tokens)
-        if any(untold):
-            bill(self.meter, record, Spending(*untold, requests=int(answer is None)))
-        return usage
+        sampled = told.sampled_tokens
+        if not sampled:
+            choice = first_choice(read_response(answer))
+            message = choice.get("message")
+            text = (
+                read_sampled_text(message) if isinstance(message, Mapping) else choice.get("text")
+            )
+            sampled = len(choice.get("token_ids") or self.encode(str(text or "")))
+        return told._replace(prompt_tokens=told.prompt_tokens or size, sampled_tokens=sampled)
 
     def _choice(self, answer: Any, part: Literal["message", "text"]) -> Choice:
         """Return the answer's first choice, which must have ``part``."""
@@ -668,10 +708,18 @@ def _list_changes(asked: Mapping[str, Any], sent: Mapping[str, Any]) -> dict[str
     return changes
 
 
-def _sampled_text(message: Message) -> str:
-    """Return all that the model wrote in a reply: its thought, its text and its calls."""
+def _has_own_thought(answer: Any, request: Mapping[str, Any]) -> bool:
+    """Return whether the model thought before its reply, though no message asked it to."""
+    choice = first_choice(answer)
+    message = choice.get("message")
+    if not isinstance(message, Mapping) or choice.get(COMMENTARY):
+        return False
     text, thought = read_reply(message)
-    return thought + text + "".join(call.arguments for call in read_tool_calls(message))
+    # Some servers file a whole reply as a thought.
+    if read_finish(choice) == "stop" and not (text.strip() or read_tool_calls(message)):
+        return False
+    has_thought = thought.strip() or _THOUGHT.match(text) or read_usage(answer).reasoning_tokens
+    return bool(has_thought) and "<think>" not in str(request.get("messages"))
 
 
 def _without_return(tool: Mapping[str, Any]) -> Mapping[str, Any]:

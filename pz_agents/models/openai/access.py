@@ -1,4 +1,4 @@
-"""Tests a refusal that reads as if the key, the model or the credit were missing.
+"""Chooses a server's key, and tests a refusal that reads as if key, model or credit were missing.
 
 Vendors use the same statuses and words for a rate limit and for a content filter. So it is what the
 server does next that decides whether a run ends.
@@ -7,15 +7,39 @@ server does next that decides whether a run ends.
 from __future__ import annotations
 
 import contextlib
+import os
+import re
 import threading
-from collections.abc import Iterator, Mapping
-from typing import Any
+import time
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future, wait
+from typing import Any, TypeVar
 
+from pz_agents.errors import ModelError
 from pz_agents.models.openai.responses import TOKEN_LIMITS
 
+OPENAI_KEY = "OPENAI_API_KEY"
+
+_OPENAI_HOST = re.compile(r"https://(?:\w+\.)?api\.openai\.com(?::443)?(?:/|$)", re.IGNORECASE)
 _PROBE, _PROBE_TOKENS = "Say OK.", 16
 _TOOL_FIELDS = ("tools", "tool_choice", "parallel_tool_calls")
 _OPEN_REQUESTS_SECONDS = 60.0
+
+_Result = TypeVar("_Result")
+
+
+def choose_key_variable(url: str, named: str | None) -> str | None:
+    """Return the variable whose key ``url`` may get: the ``named`` one, or OpenAI's, or none.
+
+    Raises:
+        ModelError: the named variable is not set.
+    """
+    if named is not None:
+        if not os.environ.get(named):
+            raise ModelError(f"key_env={named}: that environment variable is not set")
+        return named
+    is_base_url = url.rstrip("/") == os.environ.get("OPENAI_BASE_URL", "").rstrip("/")
+    return OPENAI_KEY if is_base_url or _OPENAI_HOST.match(url) else None
 
 
 class Access:
@@ -28,7 +52,7 @@ class Access:
 
     def __init__(self) -> None:
         self.answers, self.is_lost = 0, False
-        self._open = 0
+        self._open, self._answered_at = 0, 0.0
         self._changed = threading.Condition()
 
     @contextlib.contextmanager
@@ -47,6 +71,30 @@ class Access:
         """Count an answered request."""
         with self._changed:
             self.answers, self.is_lost = self.answers + 1, False
+            self._answered_at = time.monotonic()
+
+    def wait_in_queue(self, send: Callable[[], _Result], timeout: float) -> _Result:
+        """Return what ``send`` returns. A request in a queue is not late while others are answered.
+
+        Raises:
+            TimeoutError: the server has answered neither it nor any other for ``timeout`` seconds.
+        """
+        result: Future[_Result] = Future()
+
+        def run() -> None:
+            try:
+                result.set_result(send())
+            except Exception as error:  # the waiting thread raises it
+                result.set_exception(error)
+
+        sent = time.monotonic()
+        threading.Thread(target=run, name="pz-request", daemon=True).start()
+        while not result.done():
+            left = max(sent, self._answered_at) + timeout - time.monotonic()
+            if left <= 0:
+                raise TimeoutError
+            wait([result], left)
+        return result.result()
 
     def wait_for_answer(self) -> bool:
         """Return whether any request is answered. Open ones count: a refusal comes sooner."""

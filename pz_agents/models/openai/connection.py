@@ -9,7 +9,9 @@ A refusal that would end the run is tested first: see ``access.py``.
 
 from __future__ import annotations
 
+import functools
 import itertools
+import json
 import logging
 import os
 import threading
@@ -19,8 +21,15 @@ from dataclasses import dataclass
 from typing import Any
 
 from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
+from pz_agents.models.billing import Billing
 from pz_agents.models.metering import Answered, Meter, Spending
-from pz_agents.models.openai.access import Access, shrink_probe, write_probe
+from pz_agents.models.openai.access import (
+    OPENAI_KEY,
+    Access,
+    choose_key_variable,
+    shrink_probe,
+    write_probe,
+)
 from pz_agents.models.openai.cut_prompts import CutWatch
 from pz_agents.models.openai.refusals import (
     Habits,
@@ -35,14 +44,24 @@ from pz_agents.models.openai.refusals import (
     pause_of,
     read_refusal,
 )
-from pz_agents.models.openai.replies import first_choice, is_aborted, objects_in, read_usage
+from pz_agents.models.openai.replies import (
+    first_choice,
+    is_aborted,
+    objects_in,
+    read_cost,
+    read_usage,
+)
 from pz_agents.models.openai.responses import read_token_limit
+from pz_agents.models.prices import find_known_model
 from pz_agents.models.records import Record
 from pz_agents.models.throttle import OVERLOADED, Throttle, Ticket
 from pz_envs.errors import require
 from pz_envs.platforms import raise_open_file_limit
 
-USUAL_KEY = "OPENAI_API_KEY"
+AZURE_ADVICE = (
+    "For Azure, write openai:DEPLOYMENT@https://RESOURCE.openai.azure.com/openai/v1?key_env=NAME, "
+    "which needs no api-version"
+)
 
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 8.0
 _LONGEST_WAIT = 600.0
@@ -53,10 +72,9 @@ _ACCESS_SECONDS = 1.5
 """How long other refusals of a key that has been answered are repeated: twice."""
 _LEAST_TIMEOUT, _USUAL_TIMEOUT, _LONGEST_TIMEOUT = 120.0, 600.0, 3600.0
 _SECONDS_PER_TOKEN = 0.125
-_COST_MARGIN = 2
-"""Open requests may cost so many times the largest one so far, since prompts grow."""
-_UNKNOWN_COST = Spending(10**12, 10**12)
-"""Before the first answer, a request may cost anything."""
+_LONGEST_REPLY = 131_072
+"""The tokens that are reserved for a request without a limit."""
+_BROKEN_REPLY = "(a reply that the server could not parse)"
 _MOST_LISTINGS, _MOST_PAGES = 3, 50
 _NOT_RECORDED = ("model", "messages", "input", "instructions", "prompt", "tools")
 
@@ -70,7 +88,7 @@ class OutOfTokensError(RefusedError):
 class TooLongError(RefusedError):
     """A request was longer than the server's ``context``; 0: it did not say how long that is.
 
-    ``is_guess``: the status was that of a temporary error, so later requests learn nothing from it.
+    ``is_guess``: it was a temporary error or a limit per minute, so later requests learn nothing.
     """
 
     failure: Failure = "context"
@@ -83,6 +101,7 @@ class Connection:
 
     Without a ``timeout``, the time for one try grows with the request's token limit. Of the
     ``retries``, at most ``timeout_retries`` follow a timeout, since the server may bill those.
+    ``complete_usage`` returns what an answer to a prompt of so many tokens is billed.
 
     Raises:
         ConfigError: the package ``openai`` is not installed.
@@ -98,23 +117,27 @@ class Connection:
         retries: int,
         timeout_retries: int,
         left_out: frozenset[str],
-        key_env: str,
+        key_env: str | None,
         throttle: Throttle,
+        complete_usage: Callable[[Any, int], Spending],
     ) -> None:
-        if key_env != USUAL_KEY and not os.environ.get(key_env):
-            raise ModelError(f"key_env={key_env}: that environment variable is not set")
-        self._key_env, self._timeout_retries = key_env, timeout_retries
+        self._key_env = choose_key_variable(url, key_env)
+        self._timeout_retries, self._billing = timeout_retries, Billing(find_known_model(name, url))
         self._openai = require("openai", "pz-agents[openai]")
         self._name, self._url, self._timeout, self._retries = name, url, timeout, retries
         raise_open_file_limit()  # a connection for each request in flight
+        key, headers = os.environ.get(self._key_env or "") or "none", {}
+        if self._key_env != OPENAI_KEY:  # the client would add these from OpenAI's variables
+            headers = dict.fromkeys(("OpenAI-Organization", "OpenAI-Project"), self._openai.Omit())
+            headers["Authorization"] = f"Bearer {key}"
         self._client = self._openai.OpenAI(
             base_url=url,
-            api_key=os.environ.get(key_env) or "none",
+            api_key=key,
+            default_headers=headers,
             max_retries=0,  # `send` repeats, for it knows which refusals to wait for
         )
         self._habits = Habits(left_out=left_out)
-        self._throttle = throttle
-        self._largest = Spending()  # the most tokens that a request had, or was allowed
+        self._throttle, self._complete_usage = throttle, complete_usage
         self._told: set[str] = set()
         self._cuts, self._access = CutWatch(), Access()
         self._lock = threading.Lock()
@@ -143,7 +166,7 @@ class Connection:
             try:
                 page = self._client.get("/models", cast_to=object, options=options)
             except self._openai.APIStatusError as error:
-                kind = classify(error.status_code, parse_refusal(error.response))
+                kind = classify(*parse_refusal(error.response))
                 return None if kind == "passing" else []
             except self._openai.APIConnectionError:
                 return None
@@ -258,24 +281,32 @@ class Connection:
         self, route: str, body: Mapping[str, Any], meter: Meter, record: Record, tries: _Tries
     ) -> tuple[Any, int, Refusal | None]:
         """Send ``body`` once; return the answer, its status, and the refusal that it stands for."""
-        if not self._access.answers:
-            self._update_affordable(meter, record, None)
-        with self._throttle.request() as ticket:
+        size = len(json.dumps(body, ensure_ascii=False).encode("utf-8", "replace"))
+        choices = body["n"] if isinstance(body.get("n"), int) else 1
+        sampled = choices * (read_token_limit(body) or _LONGEST_REPLY)
+        with (
+            self._throttle.request() as ticket,
+            # A token has at least one byte.
+            meter.admit(lambda: self._billing.find_worst(meter, size, sampled)),
+        ):
+            ticket.sent = time.monotonic()
             answer, status, refusal = self._post(route, body, meter, record, tries, ticket)
             ticket.is_overloaded = status in OVERLOADED
+            kind = refusal and classify(status, refusal)
+            if kind == "out_of_tokens":
+                self._bill_unanswered(meter, record, read_token_limit(body) or 0)
+            elif refusal and kind == "broken_reply":
+                self._bill_unanswered(meter, record, len(refusal.text) // 4)
+                self._warn_once(kind, f"a malformed reply counts as a move: {refusal.text[:200]}")
+                answer, status, refusal = _write_broken_reply(route), 200, None
             if refusal is None:
+                self._may_list = True
+                self._access.add_answer()
                 ticket.latency = time.monotonic() - ticket.sent
-            self._update_affordable(meter, record, read_token_limit(body))
         return answer, status, refusal
 
-    def _update_affordable(self, meter: Meter, record: Record, token_limit: int | None) -> None:
-        """Let no more requests be open than the payer's limit has room for."""
-        largest = self._largest = Spending(
-            max(self._largest.prompt_tokens, record.sent_tokens, record.read_tokens),
-            max(self._largest.sampled_tokens, token_limit or 0, record.sampled_tokens),
-        )
-        expected = largest if self._access.answers else _UNKNOWN_COST
-        self._throttle.affordable = meter.count_affordable(expected) / _COST_MARGIN
+    def _bill_unanswered(self, meter: Meter, record: Record, sampled: int) -> None:
+        self._billing.bill(meter, record, Spending(record.sent_tokens, sampled, requests=1), None)
 
     def _post(
         self,
@@ -288,31 +319,38 @@ class Connection:
     ) -> tuple[Any, int, Refusal | None]:
         limit = read_token_limit(body)
         timeout = ticket.timeout = self._timeout or _choose_timeout(limit)
-        meter.admit()
         record.route, record.tries = route, record.tries + 1
         record.fields = {name: value for name, value in body.items() if name not in _NOT_RECORDED}
+        options = {"timeout": timeout * ticket.load}  # all open requests may be served before it
+        post = functools.partial(self._client.post, route, body=body, cast_to=str, options=options)
         try:
-            answer = self._client.post(
-                route, body=body, cast_to=object, options={"timeout": timeout}
-            )
+            text = self._access.wait_in_queue(post, timeout)
+            if not text.strip():  # a busy server keeps the connection open with blank lines
+                return None, 503, Refusal(None, "the answer was blank")
+            answer = json.loads(text)
         except self._openai.APIStatusError as error:
-            return None, error.status_code, parse_refusal(error.response)
-        except self._openai.APIConnectionError as error:
+            return None, *parse_refusal(error.response)
+        except (self._openai.APIConnectionError, TimeoutError) as error:
             ticket.is_overloaded = True
-            if type(error.__cause__).__name__ == "ReadTimeout":  # the server has got it
-                bill(meter, record, Spending(record.sent_tokens, limit or 0, requests=1))
+            if isinstance(error, TimeoutError) or type(error.__cause__).__name__ == "ReadTimeout":
+                self._bill_unanswered(meter, record, limit or 0)  # the server has got it
                 tries.timeouts += 1
             if tries.failures == self._retries or tries.timeouts > self._timeout_retries:
                 record.refusal = "passing"
                 raise ModelError(self._describe_silence(error, timeout, tries)) from error
             return None, 503, Refusal(None, "")
+        except json.JSONDecodeError as error:
+            raise ModelError(
+                f"{self._url} answered what cannot be read: {error.doc.strip()!r:.80}. Is it an "
+                "OpenAI-compatible API? Such a URL often ends with /v1"
+            ) from error
         except (self._openai.OpenAIError, ValueError) as error:
             raise ModelError(f"{self._url} answered what cannot be read: {error}") from error
-        bill(meter, record, usage := read_usage(answer))
-        if failure := _failure_in(answer):
+        usage, failure = read_usage(answer), _failure_in(answer)
+        billed = usage if failure else self._complete_usage(answer, record.sent_tokens)
+        self._billing.bill(meter, record, billed, read_cost(answer))
+        if failure:
             return None, *failure
-        self._may_list = True
-        self._access.add_answer()
         self._record_answer(record, body, answer, usage)
         return answer, 200, None
 
@@ -363,8 +401,14 @@ class Connection:
             hint = "The option ?api=responses or ?api=chat of the model chooses the API"
         elif kind == "withheld":
             hint = "A content filter seems to refuse this prompt"
+        elif "/openai/deployments/" in self._url:
+            hint = AZURE_ADVICE
+        elif status in (401, 403) and self._key_env is None:
+            hint = "No key was sent. Name the variable that has this server's key: ?key_env=NAME"
+        elif status == 401:
+            hint = f"Check the key in {self._key_env}, or name another variable: ?key_env=NAME"
         elif status == 403 or (kind == "no_access" and status != 404):
-            hint = f"Look at the account of the key in {self._key_env}"
+            hint = f"Look at the account of the key in {self._key_env or '?key_env'}"
         return (
             f"{self._url} refused a request for `{self._name}` with status {status}: "
             f"{refusal.text[:300]}. {hint}"
@@ -372,7 +416,7 @@ class Connection:
 
     def _describe_silence(self, error: Exception, timeout: float, tries: _Tries) -> str:
         url, count = self._url, tries.failures + 1
-        if isinstance(error, self._openai.APITimeoutError):
+        if isinstance(error, self._openai.APITimeoutError | TimeoutError):
             return (
                 f"{url} did not answer within {timeout:g} s, {count} times. Raise `timeout` "
                 "in the spec, or ask for fewer tokens"
@@ -382,11 +426,14 @@ class Connection:
         )
 
 
-def bill(meter: Meter, record: Record, spending: Spending) -> None:
-    """Count what a try has taken in the meter, and its price in the request's record."""
-    meter.add(spending)
-    if (usd := meter.usd(spending)) is not None:
-        record.usd = round((record.usd or 0.0) + usd, 9)
+def _write_broken_reply(route: str) -> dict[str, Any]:
+    """Return an answer of ``route`` in which the model makes no valid move."""
+    if route == "/responses":
+        content = [{"type": "output_text", "text": _BROKEN_REPLY}]
+        message = {"type": "message", "role": "assistant", "content": content}
+        return {"status": "completed", "output": [message]}
+    message = {"role": "assistant", "content": _BROKEN_REPLY}
+    return {"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]}
 
 
 def _choose_timeout(limit: int | None) -> float:
@@ -411,6 +458,7 @@ def _as_error(kind: Kind, problem: str, status: int, refusal: Refusal) -> ModelE
         too_long.context = context or 0
         if context is None or is_over_quota(refusal):  # the limit of a gateway or an account
             too_long.failure = "no_reply"
+        too_long.is_guess = is_over_quota(refusal)
         return too_long
     error_type = OutOfTokensError if kind == "out_of_tokens" else RefusedError
     error = error_type(problem, status, refusal.body)
@@ -423,6 +471,8 @@ def _failure_in(answer: Any) -> tuple[int, Refusal] | None:
     if not isinstance(answer, Mapping):
         return None
     choice, status = first_choice(answer), answer.get("status")
+    if choice.get("error"):
+        return read_refusal(choice["error"])
     if is_aborted(choice):
         reason = choice["finish_reason"]
         return 503, Refusal(None, f"the reply was given up (finish_reason `{reason}`)")

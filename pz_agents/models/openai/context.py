@@ -11,7 +11,13 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-_USUAL_CONTEXT = 32_768
+from pz_agents.models.openai.connection import TooLongError
+from pz_agents.models.protocol import API_REPLY_TOKENS, reserve_reply
+
+_UNBOUNDED = 2**24
+"""Stands for a context that nobody has told: no prompt is shortened for it."""
+_LONG_PROMPT = 8192
+_REPLY_STEP = 1024
 _SHORTEST_GUESS = 1024
 """No served model has a shorter context, so a lower guess comes from another kind of refusal."""
 _SHARE_KEPT = 0.8
@@ -34,7 +40,15 @@ class Estimate:
     @property
     def ids(self) -> int:
         """Most ids of prompt and reply together."""
-        return int((self.tokens or _USUAL_CONTEXT) / self.density)
+        return _UNBOUNDED if self.tokens is None else int(self.tokens / self.density)
+
+    def bound_reply(self, prompt: int, limit: int) -> int:
+        """Return the reply limit to send after ``prompt`` ids. Only the default one is lowered."""
+        if limit != API_REPLY_TOKENS:
+            return limit
+        # The server may count twice as many tokens as pz.
+        left = (self.ids - 2 * prompt) // _REPLY_STEP * _REPLY_STEP
+        return min(limit, max(left, reserve_reply(limit, self.ids)))
 
 
 @dataclass(slots=True)
@@ -43,11 +57,15 @@ class Trial:
 
     is_rewritten: the agent writes its prompt again, so the model need not drop messages.
     is_doubtful: the refusal may have been a temporary error, so the guess is never kept.
+    has_default_reply: the request's reply limit follows the context.
+    refused_prompt: the ids of the longest prompt that was refused.
     """
 
     guess: Estimate | None = None
     is_rewritten: bool = False
     is_doubtful: bool = False
+    has_default_reply: bool = False
+    refused_prompt: int = 0
 
 
 class ContextLength:
@@ -68,17 +86,21 @@ class ContextLength:
         kept, guess = self._kept, trial and trial.guess
         return guess if guess and (kept.tokens is None or guess.ids < kept.ids) else kept
 
-    def note_refusal(self, trial: Trial, named: int, prompt: int, reply: int) -> None:
-        """Lower the guess of ``trial`` below a request of so many ids, which was too long.
-
-        ``named`` is the context that the server has named, or 0.
-        """
+    def note_refusal(self, trial: Trial, error: TooLongError, prompt: int, reply: int) -> None:
+        """Lower the guess of ``trial`` below a request of so many ids, which was too long."""
+        trial.is_doubtful |= error.is_guess
+        trial.refused_prompt = max(trial.refused_prompt, prompt)
+        named = 0 if error.is_guess else error.context
         with self._lock:
             if named > self._most_tokens and named < (self._kept.tokens or named + 1):
                 self._kept = replace(self._kept, tokens=named)
                 _logger.warning("%s has a context of %d tokens", self._name, named)
         known, ids = self.estimate(trial), int(_SHARE_KEPT * prompt) + reply
-        if known.tokens is None:
+        if trial.has_default_reply and not named and reply > prompt:
+            ids = prompt + reply // 2  # the reply's limit is the likelier cause
+        if error.is_guess and 0 < error.context < prompt + reply:
+            trial.guess = replace(known, tokens=error.context)
+        elif known.tokens is None:
             trial.guess = replace(known, tokens=int(ids * known.density))
         elif prompt + reply <= known.ids:
             trial.guess = Estimate(known.tokens, known.tokens / ids, prompt)
@@ -91,8 +113,8 @@ class ContextLength:
             if guess and trial.is_doubtful:
                 if not self._has_warned:
                     _logger.warning(
-                        "%s failed with status 500 until a prompt was shortened to about %d "
-                        "tokens. To save these retries, add ?context=N to it",
+                        "%s failed with status 500 or a limit per minute until a request was "
+                        "shortened to about %d tokens. Later requests are sent whole",
                         *(self._name, guess.ids),
                     )
                 self._has_warned = True
@@ -105,15 +127,9 @@ class ContextLength:
                 )
             elif kept.measured_at < prompt <= kept.ids:
                 # In a short prompt the excess may be the server's own text, which does not grow.
-                excess = max(tokens - prompt, 0) / max(prompt, (kept.tokens or _USUAL_CONTEXT) / 4)
-                self._kept = Estimate(kept.tokens, 1 + excess, prompt)
-            is_nearly_full = kept.tokens is None and prompt + reply > _SHARE_KEPT * kept.ids
-            if is_nearly_full and trial.is_rewritten and not (guess or self._has_warned):
-                self._has_warned = True
-                _logger.warning(
-                    "%s does not tell its context, so the oldest turns are dropped beyond %d "
-                    "tokens. If it has more, add ?context=N to it",
-                    *(self._name, _USUAL_CONTEXT),
+                excess = max(tokens - prompt, 0) / max(
+                    prompt, kept.tokens / 4 if kept.tokens else _LONG_PROMPT
                 )
+                self._kept = Estimate(kept.tokens, 1 + excess, prompt)
             self._most_ids = max(self._most_ids, prompt + reply)
             self._most_tokens = max(self._most_tokens, tokens)

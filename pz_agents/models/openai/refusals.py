@@ -19,7 +19,9 @@ from typing import Any, Literal
 from pz_agents.models.openai.replies import vendor_fields
 from pz_agents.models.protocol import Message
 
-Kind = Literal["passing", "no_access", "too_long", "out_of_tokens", "withheld", "wrong_request"]
+Kind = Literal[
+    "passing", "no_access", "too_long", "out_of_tokens", "broken_reply", "withheld", "wrong_request"
+]
 
 _PASSING = (408, 409, 425, 499)
 """Statuses below 500 after which the same request may well be answered."""
@@ -34,7 +36,7 @@ NO_FILTERS: Mapping[str, float] = {"top_k": -1, "repetition_penalty": 1.0, "min_
 NO_LLAMA_FILTERS: Mapping[str, float] = {"top_k": -1, "repeat_penalty": 1.0, "min_p": 0.0}
 """The same for llama.cpp, whose own defaults are ``top_k`` 40 and ``min_p`` 0.05."""
 
-_NEUTRAL: Mapping[str, float] = {"temperature": 1.0, "top_p": 1.0, **NO_FILTERS}
+_NEUTRAL: Mapping[str, float] = {"temperature": 1.0, "top_p": 1.0, "n": 1, **NO_FILTERS}
 """Values that ask for nothing; of two fields that exclude each other, that one goes."""
 
 _OTHER_NAMES: Mapping[str, str] = {
@@ -92,6 +94,15 @@ _MODERATED = re.compile(
 )
 _AGAIN = re.compile(
     r"(?:try again|retry|reset\w*)\D{0,20}?((?:\d+(?:\.\d+)?\s*(?:ms|d|h|m|s)[a-z]*\s*)+)", re.I
+)
+_BROKEN_REPLY = re.compile(
+    r"error parsing tool call|tool_use_failed|output_parse_failed|json_validate_failed", re.I
+)
+"""What Ollama and Groq say in place of a reply that they cannot parse."""
+_STATUS = re.compile(r"\b(?:code|status|error|http)\W{0,4}[45]\d\d\b", re.IGNORECASE)
+"""An HTTP status inside a refusal, as gateways repeat it. It is no limit."""
+_OF_BOUND = re.compile(
+    r"[<>≤]|\b(?:most|maximum|max|than|range|between|exceed\w*|limit\w*|up to|allow\w*)\b", re.I
 )
 _ECHOES = ("input", "body", "request")
 _SPAN = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|d|h|m|s)", re.IGNORECASE)
@@ -227,11 +238,12 @@ class Habits:
 
     def _otherwise(self, name: str, value: Any, text: str) -> tuple[Habits, str] | None:
         """Return how to send a refused field otherwise; None: not at all."""
-        numbers = [float(each.replace(",", "")) for each in _NUMBER.findall(text)]
+        numbers = [float(each.replace(",", "")) for each in _NUMBER.findall(_STATUS.sub("", text))]
         if name in ("max_tokens", "max_completion_tokens"):
             sent = min(value, self.most.get(name, math.inf))
             lower = [each for each in numbers if _FEWEST_TOKENS <= each < sent]
-            if lower:
+            wants_other_name = _UNWANTED.search(text) and "max_completion_tokens" in text
+            if lower and _OF_BOUND.search(text) and (name in self.names or not wants_other_name):
                 return self._at_most(name, int(max(lower)))
             if name not in self.names:
                 other = "max_completion_tokens" if name == "max_tokens" else "max_tokens"
@@ -276,8 +288,10 @@ def classify(status: int, refusal: Refusal) -> Kind:
 
     ``passing`` may be answered if it is sent again, and after ``no_access`` nothing will be: the
     key, the model or the money is missing. ``withheld`` is a content filter's, and
-    ``out_of_tokens`` is a reply that was all thought.
+    ``out_of_tokens`` is a reply that was all thought. ``broken_reply`` is the model's own mistake.
     """
+    if _BROKEN_REPLY.search(refusal.text):
+        return "broken_reply"
     if status == 429:
         if is_over_quota(refusal):
             return "too_long"
@@ -330,7 +344,7 @@ def context_length(refusal: Refusal) -> int | None:
     for name, value in _leaves(refusal.body):
         if name == "n_ctx" and isinstance(value, int):
             return value
-    text = refusal.text
+    text = _STATUS.sub("", refusal.text)
     if not (is_over_quota(refusal) or (_LENGTH.search(text) and _TOO_LONG.search(text))):
         return None
     for pattern in _CONTEXT_LENGTH:
@@ -381,7 +395,11 @@ def pause_of(refusal: Refusal) -> float | None:
 
 def is_spent(refusal: Refusal) -> bool:
     """Return whether what was paid for is used up, so that waiting a little would not help."""
-    return pause_of(refusal) is None and bool(_SPENT.search(refusal.text))
+    return not _asks_to_wait(refusal) and bool(_SPENT.search(refusal.text))
+
+
+def _asks_to_wait(refusal: Refusal) -> bool:
+    return pause_of(refusal) is not None or "in_flight" in refusal.text
 
 
 def is_over_quota(refusal: Refusal) -> bool:
@@ -433,13 +451,21 @@ def _leaves(value: Any, name: str = "") -> Iterator[tuple[str, Any]]:
         yield name, value
 
 
-def parse_refusal(response: Any) -> Refusal:
-    """Return what an error's HTTP response (of httpx) says."""
+def parse_refusal(response: Any) -> tuple[int, Refusal]:
+    """Return the status that an error's HTTP response (of httpx) stands for, and what it says."""
     try:
         body = response.json()
     except ValueError:
-        return Refusal(None, response.text, dict(response.headers))
-    return Refusal(body, _text_of(body), dict(response.headers))
+        refusal = Refusal(None, response.text, dict(response.headers))
+    else:
+        refusal = Refusal(body, _text_of(body), dict(response.headers))
+    return _read_status(response.status_code, refusal), refusal
+
+
+def _read_status(status: int, refusal: Refusal) -> int:
+    """Return 429 for a 402 that passes: at OpenRouter, open requests hold a part of the credit."""
+    is_held = status == 402 and _asks_to_wait(refusal)
+    return 429 if is_held else status
 
 
 def read_refusal(error: Any) -> tuple[int, Refusal]:
@@ -448,8 +474,10 @@ def read_refusal(error: Any) -> tuple[int, Refusal]:
     named = (status for words, status in _STATUSES.items() if words in " ".join(codes))
     numbers = (int(code) for code in codes if re.fullmatch(r"[45]\d\d", code))
     status = next(numbers, None) or next(named, 500)
-    return status, Refusal(error, _text_of(error))
+    refusal = Refusal(error, _text_of(error))
+    return _read_status(status, refusal), refusal
 
 
 def _text_of(body: Any) -> str:
-    return " ".join(value for _, value in _leaves(body) if isinstance(value, str))
+    texts = (value for _, value in _leaves(body) if isinstance(value, str))
+    return " ".join(text for text in texts if not text.isdecimal())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -180,3 +181,22 @@ def read_usage(answer: Any) -> Spending:
     )
     cached = min(hits, read)
     return Spending(read, sampled, cached, min(reasoning, sampled), 1, min(written, read - cached))
+
+
+def read_cost(answer: Any) -> float | None:
+    """Return the dollars that an answer says it cost, as OpenRouter's do; None if it does not."""
+    usage = answer.get("usage") if isinstance(answer, Mapping) else None
+    if not isinstance(usage, Mapping):
+        return None
+    costs = [usage.get("cost")]
+    if usage.get("is_byok") and isinstance(details := usage.get("cost_details"), Mapping):
+        costs.append(details.get("upstream_inference_cost"))  # billed to the user's own key
+    if all(isinstance(cost, int | float) and 0 <= cost < math.inf for cost in costs):
+        return math.fsum(costs)
+    return None
+
+
+def read_sampled_text(message: Message) -> str:
+    """Return all that the model wrote in a reply: its thought, its text and its calls."""
+    text, thought = read_reply(message)
+    return thought + text + "".join(call.arguments for call in read_tool_calls(message))
