@@ -20,6 +20,7 @@ _DELETED_SETTINGS: Mapping[str, tuple[str, ...]] = {
     "tuning": ("seek_wins", "imitate_above_mean"),
     "exploring": ("prior_first",),
     "teaching": ("fair_trial",),
+    "language": ("keep_replies",),
 }
 """By section, the switches that went with format 13. A stored run goes on as if each were on."""
 

@@ -54,7 +54,7 @@ RESULTS = Path(__file__).with_suffix(".jsonl")
 SHARE = 0.6
 VERBS = ("sing", "paint", "count", "polish", "juggle", "tickle", "knit", "borrow")
 NOUNS = ("moon", "cloud", "violin", "carrot", "ocean", "pillow", "tiger", "umbrella")
-MOCKED = {"kind": "rank", "history": 100, "keep_replies": False}
+MOCKED = {"kind": "rank", "history": 100}
 """The mocks find their place in the walkthrough from the whole history."""
 REAL = {"history": 0, "max_new_tokens": 40, "tries": 1}
 """Few and short requests, for a model on a CPU. Its seeds share the replies to equal prompts."""

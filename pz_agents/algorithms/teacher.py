@@ -89,7 +89,7 @@ def have_one_tokenizer(first: LanguageModel, second: LanguageModel) -> bool:
 
 def _describe_tokenizer(model: LanguageModel) -> object:
     """Return all that decides the ids of a text; None where that cannot be seen."""
-    chat = getattr(model, "chat", None) or getattr(model, "_chat", None)
+    chat = getattr(model, "chat_tokenizer", None) or getattr(model, "_chat", None)
     tokenizer = getattr(chat, "tokenizer", None)
     if tokenizer is None:
         return None

@@ -68,13 +68,13 @@ class PooledModel(RemoteModel):
         engines: Engines | None = None,
     ) -> None:
         self._runtime, self._seconds = runtime, settings.worker_seconds
-        self.chat = load_tokenizer(settings.model).chat
+        self.chat_tokenizer = load_tokenizer(settings.model).chat
         self.engines = engines or Engines(settings, runtime, context, self._seconds)
         self.takes_broadcasts = self.engines.take_broadcasts
         self._cached: list[list[Ids]] = [[] for _ in range(settings.engines)]
         self._weights_lock = threading.RLock()
         try:
-            super().__init__(self.chat)
+            super().__init__(self.chat_tokenizer)
         except BaseException:
             self.close()
             raise

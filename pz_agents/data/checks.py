@@ -6,21 +6,20 @@ The result names the rows that are skipped or cut, with the reason. No weights a
 from __future__ import annotations
 
 import functools
-import json
 from typing import NamedTuple
 
 from pz_agents.data.env import INSTRUCTION
 from pz_agents.data.layouts import Chat, Question
 from pz_agents.data.mixture import DataRun, Mixture, read_chat, read_question, run_mixture
 from pz_agents.data.table import Tally, count_rows
-from pz_agents.models import model_folder
+from pz_agents.models import read_own_template
 from pz_agents.models._teaching import UnteachableChatError, teach_chat
 from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.protocol import Message
-from pz_agents.models.weights.loading import base_folder, load_tokenizer
+from pz_agents.models.weights.loading import load_tokenizer
 from pz_agents.prompting.conversation import (
     Template,
-    find_template,
+    choose_template,
     for_family,
     system_text,
     user_text,
@@ -57,9 +56,7 @@ class Reader(NamedTuple):
 def load_reader(model: str) -> Reader:
     """Return how ``model`` reads; raises ModelError if there is no such model."""
     chat, context = load_tokenizer(model)
-    file = base_folder(model_folder(model, weights=False), weights=False) / "config.json"
-    config = json.loads(file.read_text("utf-8")) if file.is_file() else {}
-    return Reader(chat, context, find_template(config.get("pz_template", "chat")))
+    return Reader(chat, context, choose_template(None, read_own_template(model)))
 
 
 @functools.lru_cache(maxsize=8)

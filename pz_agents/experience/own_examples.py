@@ -16,7 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from pz_agents.models.protocol import Completion, LanguageModel
+from pz_agents.models.protocol import Completion, LanguageModel, prompt_room
 from pz_agents.policy_records.trained_tasks import episode_key
 from pz_agents.prompting.agents import Example, ExampleTurn, ZeroShot, examples_text
 from pz_agents.prompting.conversation import Template, reply_tag
@@ -107,7 +107,7 @@ class OwnExamples(ZeroShot):
         texts = [f"{win['instruction']}\n{win['first']}" for win in wins]
         order = rank_by_likeness(f"{instruction}\n{turn.observation}", texts)
         chosen = [_as_example(wins[n], turn) for n in reversed(order[: self._examples])]
-        room = (self.model.max_context - self._max_new_tokens) // 2
+        room = prompt_room(self.model, self._max_new_tokens) // 2
         while chosen:
             text = examples_text(self.template, chosen, instruction, _HEAD)
             if len(chosen) == 1 or len(self.model.encode(text)) <= room:

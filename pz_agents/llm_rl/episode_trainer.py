@@ -121,7 +121,7 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         self.models = load_models(settings)
         self.player, self.updater, self.critic = self.models
         self.policy = self.player.policy
-        updater, tokenizer = self.updater, self.policy.chat.tokenizer
+        updater, tokenizer = self.updater, self.policy.chat_tokenizer.tokenizer
         self._collect: Collect
         self._learn: Learn
         self._step_metrics: dict[str, float] = {}

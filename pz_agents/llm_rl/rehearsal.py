@@ -35,7 +35,7 @@ from pz_agents.methods import LEARN
 from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models.files.hub import is_offline
 from pz_agents.prompting.agents import ZeroShot
-from pz_agents.prompting.conversation import Template, find_template
+from pz_agents.prompting.conversation import Template, choose_template
 from pz_agents.protocols import Agent
 from pz_agents.rollout import RolloutContext, Task
 from pz_agents.rollout.capacity import find_capacity
@@ -226,7 +226,7 @@ class Rehearser:
             return self._episodes[form, *specs]
         template = getattr(context.agent, "template", None)
         if not isinstance(template, Template):
-            template = find_template(settings.template or model.template)
+            template = choose_template(settings.template, model.template)
         cued = CuedAgent(agent or context.agent, model, template, not settings.choose, form)
         cued.roles = {spec.key: role_of(spec) for spec in specs}
         episodes = []

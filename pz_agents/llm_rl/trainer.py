@@ -169,7 +169,7 @@ class LanguageModelTrainer(Trainer):
         self.stale = 0
         self._penalty_metrics: dict[str, float] = {}
         self._sample = RolloutSample(
-            self.folder, self.done, settings.steps, self.policy.chat.decode_prompt
+            self.folder, self.done, settings.steps, self.policy.chat_tokenizer.decode_prompt
         )
         recites = settings.datasets and imitates(settings.algorithm)
         self._recited_rows = run_mixture(settings, "train") if recites else None

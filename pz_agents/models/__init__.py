@@ -176,6 +176,27 @@ def find_hub_weights(spec: str) -> HubModel | None:
     return None if is_adapter(folder) else read_reference(folder) or parse_own_snapshot(folder)
 
 
+def read_own_template(spec: str) -> str:
+    """Return the attribute ``template`` of the model ``spec``, without loading or downloading it.
+
+    A model whose files are not here is taken for a chat model.
+    """
+    name = strip_backend(spec)
+    if name.startswith(_RECIPE):
+        return "brief"
+    if name.startswith("scripted:"):
+        return "compact"
+    if name == "smollm2" or name.startswith("openai:") or name.endswith(".gguf"):
+        return "chat"
+    with contextlib.suppress(ModelError, OSError):
+        folder = find_folder(name, weights=False, download=False)
+        if not is_adapter(folder):
+            return str(read_config(folder / "config.json").get("pz_template", "chat"))
+        if base := read_base(folder, download=False):
+            return read_own_template(base)
+    return "chat"
+
+
 def name_model(spec: str) -> str:
     """Return the label in tables of the local model ``spec``."""
     name = split_arguments(spec)[0]

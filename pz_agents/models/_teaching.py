@@ -125,7 +125,7 @@ def teach_chat(
 
 def find_tokenizer(model: Any) -> ChatTokenizer | None:
     """Return the tokenizer of ``model``, or ``model`` if it is one; None without a template."""
-    candidates = (model, getattr(model, "chat", None), getattr(model, "_chat", None))
+    candidates = (model, getattr(model, "chat_tokenizer", None), getattr(model, "_chat", None))
     return next((chat for chat in candidates if isinstance(chat, ChatTokenizer)), None)
 
 

@@ -81,10 +81,12 @@ def sum_spending(parts: Iterable[Spending]) -> Spending:
 class Meter:
     """Adds up spending. A subclass may hold back requests, or answer them from a log.
 
-    Its methods are called from several threads. ``price`` is the model's, if it has one.
+    Its methods are called from several threads. ``price`` is the model's, and ``run_folder``
+    that of the run which pays, if there is one.
     """
 
     price: Price | None = None
+    run_folder: Path | None = None
 
     def __init__(self, total: Spending | None = None) -> None:
         self.total = total or Spending()

@@ -10,7 +10,7 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, overload
 
 import numpy as np
 
@@ -18,10 +18,14 @@ from pz_agents.errors import ContextError, ModelError
 from pz_agents.models._choices import Choices, allowed_along
 from pz_agents.models.chat.message import Message as Message
 from pz_agents.models.chat.message import ParsedReply, ToolCall, Tools
+from pz_agents.models.chat_seeds import draw_chat_seed
 from pz_agents.models.grammar import Grammar, check_grammar
 from pz_agents.models.stop_texts import StopRule
 from pz_agents.types import Finish, Ids, LogProbs, Sample
+from pz_envs._thoughts import drop_thoughts
 from pz_envs.pickles import unpickle_with_defaults
+from pz_envs.replies import CutReply
+from pz_envs.seeding import derive_seed
 
 if TYPE_CHECKING:
     from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
@@ -30,6 +34,7 @@ if TYPE_CHECKING:
 
 API_REPLY_TOKENS = 32_768
 """An API model's default reply limit, with room to think. It is lowered to fit the context."""
+_LOCAL_REPLY_TOKENS = 4096
 
 
 @unpickle_with_defaults
@@ -131,6 +136,17 @@ def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion)
 def reserve_reply(limit: int, context: int) -> int:
     """Return the tokens of ``context`` that a prompt must leave for a reply with this limit."""
     return min(limit, context // 4) if limit == API_REPLY_TOKENS else limit
+
+
+def prompt_room(model: LanguageModel, limit: int) -> int:
+    """Return the most tokens of a prompt whose reply has this limit."""
+    is_api = getattr(model, "is_api", False)
+    return model.max_context - (reserve_reply(limit, model.max_context) if is_api else limit)
+
+
+def choose_reply_limit(model: LanguageModel, local: int) -> int:
+    """Return a reply's default limit: room to think for an API model, and ``local`` for others."""
+    return API_REPLY_TOKENS if getattr(model, "is_api", False) else local
 
 
 def tokens_to_stop(
@@ -242,7 +258,8 @@ class LanguageModel(Protocol):
         end_of_turn_id: the token that ends a reply.
         closing_ids: what the chat template puts after a reply, with ``end_of_turn_id`` at its end;
             most templates put nothing else there.
-        template: name of the prompt template that fits the model (``pz_agents.prompting``).
+        template: the prompt template that pz has taught the model, or ``chat`` for any other;
+            see ``choose_template`` in ``pz_agents.prompting.conversation``.
     """
 
     name: str
@@ -285,6 +302,10 @@ class LanguageModel(Protocol):
         """
         ...
 
+    def chat(self, messages: Any, **options: Any) -> Any:
+        """Return the reply's text for a conversation, or a list for a batch; see ``Chatting``."""
+        ...
+
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``, computed once."""
         ...
@@ -294,7 +315,74 @@ class LanguageModel(Protocol):
         ...
 
 
-class ChatModel:
+class Chatting:
+    """Gives a ``LanguageModel`` the method ``chat``."""
+
+    @overload
+    def chat(self, messages: str | Sequence[Message], **options: Any) -> str: ...
+
+    @overload
+    def chat(self, messages: Sequence[Sequence[Message]], **options: Any) -> list[str]: ...
+
+    def chat(
+        self: Any,
+        messages: Any,
+        *,
+        max_new_tokens: int | None = None,
+        temperature: float = 1.0,
+        seed: int | None = None,
+    ) -> Any:
+        """Return the text of the reply without its thoughts; for a batch, a list of them.
+
+        A reply that the token limit has cut is a ``CutReply``, which no game grades as an answer.
+
+        Args:
+            messages: a list such as ``[{"role": "user", "content": "Hi"}]``, or a user's text
+                alone, or a list of such conversations, which are sampled together.
+            max_new_tokens: None is 32,768 for an API model, and else 4,096 or a quarter of the
+                context.
+            temperature: 0 is greedy. In training, the run's holds.
+            seed: None takes a new one from the turn that is played, and 0 outside a turn.
+
+        Raises:
+            ModelError: ``messages`` has another form, or the model fails.
+        """
+        is_batch = isinstance(messages, list | tuple) and not any(
+            isinstance(item, Mapping) for item in messages
+        )
+        conversations = list(map(_read_conversation, messages if is_batch else [messages]))
+        if max_new_tokens is None:
+            local = min(_LOCAL_REPLY_TOKENS, self.max_context // 4)
+            max_new_tokens = choose_reply_limit(self, local)
+        if seed is None:
+            seed = draw_chat_seed()
+        requests = [
+            GenerateRequest(self.render(chat), max_new_tokens, derive_seed(seed, n), temperature)
+            for n, chat in enumerate(conversations)
+        ]
+        texts = []
+        for reply in self.generate(requests) if requests else ():
+            text = drop_thoughts(reply.text).text.strip()
+            texts.append(CutReply(text) if reply.finish == "length" else text)
+        return texts if is_batch else texts[0]
+
+
+def _read_conversation(messages: object) -> Sequence[Message]:
+    if isinstance(messages, str):
+        return [{"role": "user", "content": messages}]
+    if isinstance(messages, list | tuple) and messages and all(map(_is_message, messages)):
+        return messages
+    raise ModelError(
+        f"chat() got {messages!r:.80}. Allowed: a text, a list such as "
+        '[{"role": "user", "content": "Hi"}], or a list of these'
+    )
+
+
+def _is_message(value: object) -> bool:
+    return isinstance(value, Mapping) and "role" in value and isinstance(value.get("content"), str)
+
+
+class ChatModel(Chatting):
     """Base of the language models whose tokenizer is in this process.
 
     Args:
@@ -307,35 +395,31 @@ class ChatModel:
         self, name: str, chat: ChatTokenizer | ByteTokenizer, template: str = "chat"
     ) -> None:
         self.name = name
-        self.chat = chat
+        self.chat_tokenizer = chat
         self.template = template
         self.version = 0
         self.end_of_turn_id = chat.end_of_turn_id
         self.closing_ids = chat.closing_ids
         self.keeps_end: bool = getattr(chat, "keeps_end", True)
 
-    @property
-    def _has_thinking(self) -> bool:
-        """Whether the model is known to have a thinking mode of its own, be it on or off."""
-        replies = getattr(self.chat, "replies", None)
-        return replies is not None and replies.has_thinking
-
     def encode(self, text: str, *, marks: bool = False) -> Ids:
         """Return the ids of text, no special tokens added; see ``LanguageModel``."""
-        return self.chat.encode(text, marks=marks)
+        return self.chat_tokenizer.encode(text, marks=marks)
 
     def decode(self, ids: Ids) -> str:
         """Return the text of ``ids``; see ``LanguageModel``."""
-        return self.chat.decode(ids)
+        return self.chat_tokenizer.decode(ids)
 
     def begin_reply(self, text: str) -> Ids:
         """Return the ids of a reply that says ``text`` without a thought, and has no end yet."""
-        begin: Callable[[str], Ids] = getattr(self.chat, "begin_reply", self.chat.encode)
+        begin: Callable[[str], Ids] = getattr(
+            self.chat_tokenizer, "begin_reply", self.chat_tokenizer.encode
+        )
         return begin(text)
 
     def reply_text(self, prompt_ids: Ids, text: str) -> str:
         """Return the decoded reply ``text``, after ``<think>`` if the prompt opened a thought."""
-        opens_thought = getattr(self.chat, "opens_thought", None)
+        opens_thought = getattr(self.chat_tokenizer, "opens_thought", None)
         is_open = opens_thought is not None and opens_thought(prompt_ids)
         return f"<think>{text}" if is_open and not text.startswith("<think>") else text
 
@@ -352,30 +436,30 @@ class ChatModel:
         ``tools`` are the schemas that a whole chat offers.
         """
         if not tools:  # a user's own tokenizer need not take them
-            return self.chat.render(messages, continuation=continuation)
-        return self.chat.render(messages, continuation=continuation, tools=tools)
+            return self.chat_tokenizer.render(messages, continuation=continuation)
+        return self.chat_tokenizer.render(messages, continuation=continuation, tools=tools)
 
     def parse_tool_calls(self, prompt_ids: Ids, token_ids: Ids, tools: Tools) -> ParsedReply | None:
         """Return the tool calls in the sampled ``token_ids``; None if there are none."""
-        tool_format: ToolFormat | None = getattr(self.chat, "tool_format", None)
+        tool_format: ToolFormat | None = getattr(self.chat_tokenizer, "tool_format", None)
         return tool_format.parse(prompt_ids, token_ids, tools) if tool_format else None
 
 
 class ConstrainingModel(ChatModel):
     """Base of the backends that can sample under a grammar."""
 
-    chat: ChatTokenizer
+    chat_tokenizer: ChatTokenizer
     can_constrain = True
 
     def check_grammar(self, grammar: Grammar) -> None:
         """Raise a ``GrammarError`` unless ``grammar`` compiles for this model's tokenizer."""
-        self.chat.grammars.compile(grammar)
+        self.chat_tokenizer.grammars.compile(grammar)
 
     def _add_masks(self, request: GenerateRequest, completion: Completion) -> Completion:
         """Return ``completion`` with its token masks. A thought before JSON leaves the text."""
         if request.grammar is None:
             return completion
-        compiled = self.chat.grammars.compile(request.grammar)
+        compiled = self.chat_tokenizer.grammars.compile(request.grammar)
         thought, text = "", completion.text
         if compiled.is_structured and text.lstrip().startswith("<think>"):
             inside, _, answer = text.lstrip().removeprefix("<think>").partition("</think>")

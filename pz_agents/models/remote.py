@@ -36,6 +36,7 @@ from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.models.chat.message import ParsedReply, ToolCall, Tools
 from pz_agents.models.grammar import Grammar, GrammarError, can_constrain, check_grammar
 from pz_agents.models.protocol import (
+    Chatting,
     Completion,
     GenerateRequest,
     LanguageModel,
@@ -273,7 +274,7 @@ class ModelHost:
         names = ("name", "max_context", "end_of_turn_id", "closing_ids", "template")
         about = {name: getattr(self.model, name) for name in names}
         about["keeps_end"] = getattr(self.model, "keeps_end", True)
-        about["has_thinking"] = getattr(self.model, "_has_thinking", False)
+        about["is_api"] = getattr(self.model, "is_api", False)
         about["can_choose"] = getattr(self.model, "can_choose", False)
         about["can_constrain"] = can_constrain(self.model)
         about["report_form"] = getattr(self.model, "report_form", "json")
@@ -421,7 +422,7 @@ class ModelHost:
             self._asleep = False
 
 
-class RemoteModel:
+class RemoteModel(Chatting):
     """A ``LanguageModel`` that a ``ModelHost`` serves; subclasses say how the host is reached.
 
     Args:
@@ -448,7 +449,7 @@ class RemoteModel:
         self.template = str(about["template"])
         self.vocabulary = int(about["vocabulary"])
         self.keeps_end = bool(about.get("keeps_end", True))
-        self._has_thinking = bool(about.get("has_thinking", False))
+        self.is_api = bool(about.get("is_api", False))
         self.can_choose = bool(about.get("can_choose", False))
         self.can_constrain = bool(about.get("can_constrain", False))
         self.report_form = str(about.get("report_form", "json"))

@@ -6,10 +6,9 @@ import contextlib
 import hashlib
 import json
 import logging
-import os
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Any, TypeVar
@@ -27,27 +26,11 @@ Replies = dict[str, list[Any]]
 TRANSPORT_OPTIONS = {*NEUTRAL_OPTIONS, "context"}
 """Options of an API model that need not name a file of its replies."""
 
-_FRESH_SINCE = "_PZ_FRESH_SINCE"
 _POLL_SECONDS = 0.05
 _LAST_ANSWERS_SECONDS = 25.0
 """The longest wait for open requests. The runner of a matrix kills a stopped cell after 30 s."""
 
 _logger = logging.getLogger(__name__)
-
-
-@contextlib.contextmanager
-def ignore_replies_before(timestamp: float) -> Iterator[None]:
-    """Keep older replies in pz's cache from the priors of this process and of its workers."""
-    os.environ[_FRESH_SINCE] = repr(timestamp)
-    try:
-        yield
-    finally:
-        del os.environ[_FRESH_SINCE]
-
-
-def read_fresh_since() -> float:
-    """Return the Unix time of the oldest reply that may be taken from pz's cache."""
-    return float(os.environ.get(_FRESH_SINCE, 0.0))
 
 
 class LoggingMeter(Meter):
@@ -92,15 +75,21 @@ class LoggingMeter(Meter):
             self._open += 1
         try:
             reply = ask()
-            line = json.dumps([key, as_json(reply)], default=np.ndarray.tolist)
-            with self._lock, contextlib.suppress(FileNotFoundError):  # a run may delete the folder
-                self._log.parent.mkdir(parents=True, exist_ok=True)
-                with open(self._log, "ab", buffering=0) as file:
-                    file.write(f"\n{line}".encode())  # it must not join a line that a crash tore
+            with self._lock:
+                append_reply(self._log, key, as_json(reply))
             return reply
         finally:
             with self._lock:
                 self._open -= 1
+
+
+def append_reply(log: Path, key: str, values: object) -> None:
+    """Add a line that ``read_replies`` reads."""
+    line = json.dumps([key, values], default=np.ndarray.tolist)
+    with contextlib.suppress(FileNotFoundError):  # a run may delete the folder
+        log.parent.mkdir(parents=True, exist_ok=True)
+        with open(log, "ab", buffering=0) as file:
+            file.write(f"\n{line}".encode())  # it must not join a line that a crash tore
 
 
 def wait_for_replies(meters: Iterable[Meter]) -> None:

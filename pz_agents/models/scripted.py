@@ -15,14 +15,20 @@ import numpy as np
 
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.byte_tokenizer import END, SIZE, ByteTokenizer
-from pz_agents.models.protocol import Completion, GenerateRequest, check_request, tokens_to_stop
+from pz_agents.models.protocol import (
+    Chatting,
+    Completion,
+    GenerateRequest,
+    check_request,
+    tokens_to_stop,
+)
 from pz_agents.types import Ids, LogProbs
 
 Script = Callable[[str, int], str]
 """``(text of the prompt, seed) -> reply``."""
 
 
-class ScriptedModel(ByteTokenizer):
+class ScriptedModel(ByteTokenizer, Chatting):
     """Says its replies in order of nothing but the seed; see ``LanguageModel``.
 
     Args:

@@ -50,7 +50,7 @@ from pz_agents.priorzero.own_prompt import OwnPrompt, reads_transcripts
 from pz_agents.priorzero.prior_settings import AUTO as AUTO
 from pz_agents.priorzero.prior_settings import SCORING
 from pz_agents.priorzero.prior_settings import LanguageSettings as LanguageSettings
-from pz_agents.priorzero.served import IsReadable, ServedModel, is_served
+from pz_agents.priorzero.served import ServedModel, is_served
 from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
@@ -180,9 +180,8 @@ class LanguagePrior:
                 owners += [number] * len(seeds)
         votes: list[Counter[str]] = [Counter() for _ in moments]
         texts: list[list[str]] = [[] for _ in moments]
-        checks = [partial(self._has_proposals, moments[number]) for number in owners]
         for number, request, reply in zip(
-            owners, requests, self._generate_each(requests, checks), strict=True
+            owners, requests, self._generate_each(requests), strict=True
         ):
             texts[number] += [reply.text.strip()] if reply else []
             if reply and (whole := self._whole_text(request, reply)) is not None:
@@ -217,13 +216,6 @@ class LanguagePrior:
         if self.settings.reasoning:
             reply = reply.partition(LABEL)[2]
         return [reply.partition("\n")[0]]
-
-    def _has_proposals(self, moment: PriorInput, reply: str) -> bool:
-        return any(map(str.strip, self._read_proposals(reply, moment)))
-
-    def _can_read(self, moment: PriorInput, reply: str) -> bool:
-        """Return whether ``_read`` gets scores from a reply."""
-        return True
 
     def clear_caches(self) -> None:
         """Forget all scores, and what the model has read."""
@@ -299,8 +291,7 @@ class LanguagePrior:
                 )
                 for number, ids in prompts.items()
             ]
-            checks = [partial(self._can_read, moments[number]) for number in prompts]
-            replies = self._generate_each(requests, checks)
+            replies = self._generate_each(requests)
         roots = {
             number: (ids, self.replies(moments[number]), reply)
             for (number, ids), reply in zip(prompts.items(), replies, strict=True)
@@ -341,18 +332,15 @@ class LanguagePrior:
         return model if isinstance(model, ServedModel) else None
 
     def _request_seed(self, moment: PriorInput, *attempt: int) -> int:
-        """Return a request's seed. Where replies may be kept, it is the same in all runs."""
-        may_keep = self.settings.kind == "rank" or self.settings.keep_replies
-        seed = 0 if self._served_model and may_keep else moment.seed
+        """Return a request's seed. Where replies are kept, equal prompts have equal seeds."""
+        seed = 0 if self._served_model and self.settings.kind == "rank" else moment.seed
         return derive_seed(seed, "prior", *attempt) % 2**31
 
-    def _generate_each(
-        self, requests: Sequence[GenerateRequest], checks: Sequence[IsReadable] = ()
-    ) -> Sequence[Completion | None]:
+    def _generate_each(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion | None]:
         """Return the reply to each request, or None where it failed."""
         replies: Sequence[Completion | None]
         if self._served_model:
-            futures = self._served_model.submit(requests, checks)
+            futures = self._served_model.submit(requests)
             replies = [self._catch(future.result) for future in futures]
         else:
             replies = self._catch(self.model.generate, requests) or [None] * len(requests)
@@ -499,9 +487,6 @@ class RankingPrior(LanguagePrior):
     def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
         return read_listed_commands(reply)
 
-    def _can_read(self, moment: PriorInput, reply: str) -> bool:
-        return read_ranking(reply, self.replies(moment)) is not None
-
     def _list_prompt(self, moment: PriorInput, **form: Any) -> Ids:
         opening = begin_reply(self.model, "")
         prompt = self._prompt(moment, self._reply_limit + len(opening), **form)
@@ -624,10 +609,6 @@ PRIORS: Mapping[str, type[LanguagePrior]] = {
 """The priors that ``language.kind`` can name."""
 
 
-def _keeps_replies(settings: LanguageSettings) -> bool:
-    return settings.kind == "rank" if settings.keep_replies is None else settings.keep_replies
-
-
 def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrior:
     """Return the prior that ``settings.kind`` names, or that a server can answer.
 
@@ -639,12 +620,12 @@ def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrio
         raise ConfigError(f"a prior of kind `{settings.kind}` exists only in a training run")
     settings = settings.as_asked()
     if isinstance(model, OpenAIModel) and is_served(settings.model) and settings.kind in PRIORS:
-        served = ServedModel(model, settings.model, keeps=_keeps_replies(settings))
+        served = ServedModel(model, settings.model, keeps=settings.kind == "rank")
         scores = settings.kind in SCORING
         if not served.check(scores=scores) and scores:
             _logger.warning("%s gives no scores: taking language.kind=rank", model.name)
             settings = settings.as_ranking()
-            served = ServedModel(model, settings.model, keeps=_keeps_replies(settings))
+            served = ServedModel(model, settings.model, keeps=settings.kind == "rank")
         model = cast(LanguageModel, served)
     prior: LanguagePrior = (PRIORS.get(settings.kind) or load_object(settings.kind))(
         model, settings

@@ -66,9 +66,6 @@ class LanguageSettings(Settings):
     proposals: int = Field(default=8, ge=1, le=256)
     """Commands that the model is asked for at a time: as one ranked list with the kinds
     ``generate`` and ``rank``, and else as so many samples."""
-    keep_replies: bool | None = None
-    """Keep a served model's replies in pz's cache, and reuse them in every run that sends the same
-    request. None: only with the kind ``rank``."""
     template: str | None = None
     """The prompt template of the kind ``own``, such as `brief`; None: the model's own. With
     `native`, the other kinds too show forms in place of example commands and of a huge list."""

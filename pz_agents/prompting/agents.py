@@ -29,9 +29,11 @@ from pz_agents.models.protocol import (
     GenerateRequest,
     LanguageModel,
     begin_reply,
+    choose_reply_limit,
     close_reply,
     counted,
     is_trainable,
+    prompt_room,
     training_sample,
 )
 from pz_agents.prompting._command_choices import CommandChoices
@@ -42,7 +44,7 @@ from pz_agents.prompting.conversation import (
     Conversation,
     Template,
     add_guidance,
-    find_template,
+    choose_template,
     fit_guidance,
     for_family,
     reply_tag,
@@ -91,9 +93,11 @@ class ZeroShot(CallableAgent):
     Args:
         model: the policy.
         temperature: 0 is greedy.
-        max_new_tokens: length of a reply; None takes 48 for templates without a system message,
-            4,096 for ``native`` and 512 for the others, a quarter of the context at most.
-        template: a name, a ``Template``, or None for the one that fits the model.
+        max_new_tokens: length of a reply; None takes 32,768 for an API model. A local one gets
+            4,096 with ``native``, 48 without a system message, and else 512, but a quarter of the
+            context at most.
+        template: a name or a ``Template``; None takes the one that pz has taught the model, else
+            ``native``.
         history: most past turns in a prompt, over the template's own; -1 is all of them.
         top_p: 1 is off; anything else makes the samples unfit for training.
         top_k: 0 is off; likewise.
@@ -150,12 +154,14 @@ class ZeroShot(CallableAgent):
             )
         if history is not None and history < -1:
             raise ConfigError(f"history={history}: allowed are -1 (all), 0, 1, 2, ...")
-        if not isinstance(template, Template):
-            template = find_template(template or model.template)
+        if prompt is not None and max_new_tokens is None:  # a protocol takes no default of a model
+            of_protocol = choose_template(template or model.template, model.template)
+            max_new_tokens = of_protocol.reply_limit(model.max_context)
+        template = choose_template(template, model.template)
         if history is not None:
             template = replace(template, history=None if history == -1 else history)
         if max_new_tokens is None:
-            max_new_tokens = template.reply_limit(model.max_context)
+            max_new_tokens = choose_reply_limit(model, template.reply_limit(model.max_context))
         if max_new_tokens < 1:
             raise ConfigError(f"max_new_tokens={max_new_tokens}: allowed are 1 and above")
         check_choose(choose, max_new_tokens, prompt)
@@ -284,7 +290,7 @@ class ZeroShot(CallableAgent):
 
     def _fit_guidance(self, guidance: str) -> str:
         """Return ``guidance``, cut where it takes half of a prompt."""
-        return fit_guidance(self.model, guidance, self.model.max_context - self._max_new_tokens)
+        return fit_guidance(self.model, guidance, prompt_room(self.model, self._max_new_tokens))
 
     def _choices(self, turn: Turn) -> Choices:
         """Return the replies that may be sampled at ``turn``; empty: any."""
@@ -449,36 +455,17 @@ class SelfConsistency(BestOfN):
     """Samples ``n`` replies a turn and plays what most of them say, whatever they thought.
 
     The vote is on the command or answer that the game reads, not on the words around it: case and
-    spaces do not matter, and numbers are equal when their values are (0.5 and 1/2). Replies without
-    a tag have no vote; where none has one, the first is played. A tie goes to a reply with a tag,
-    and then to what was sampled first.
+    spaces do not matter, and numbers are equal when their values are (0.5 and 1/2). Every reply that
+    the game can read votes; where there is none, the first is played. A tie goes to a reply with a
+    tag, and then to what was sampled first.
 
-    Args:
-        untagged_votes: a reply without a tag votes too, if the game can read it.
-
-    The others are those of ``BestOfN``.
+    The arguments are those of ``BestOfN``.
 
     Source: Wang et al., "Self-Consistency Improves Chain of Thought Reasoning in Language Models",
     arXiv 2203.11171.
     """
 
     _interleaves = True
-    _untagged_votes = _has_warned_of_tags = False
-
-    def __init__(
-        self,
-        model: LanguageModel,
-        n: int = 4,
-        temperature: float = 1.0,
-        max_new_tokens: int | None = None,
-        template: str | Template | None = None,
-        history: int | None = None,
-        top_p: float = 1.0,
-        top_k: int = 0,
-        untagged_votes: bool = False,
-    ) -> None:
-        super().__init__(model, n, temperature, max_new_tokens, template, history, top_p, top_k)
-        self._untagged_votes = untagged_votes
 
     def _choose(
         self, candidates: Sequence[Completion], turn: Turn
@@ -493,15 +480,6 @@ class SelfConsistency(BestOfN):
         for candidate in others:
             ballot = _ballot(candidate, turn)
             ballots.append(None if needs_number and not _has_digit(ballot) else ballot)
-        if not self._untagged_votes:
-            if any(ballots[len(tagged) :]) and not self._has_warned_of_tags:
-                self._has_warned_of_tags = True
-                _logger.warning(
-                    "replies without <%s> have no vote, although the game can read them. "
-                    "To count them, set the agent's `untagged_votes=true`",
-                    tag,
-                )
-            del ballots[len(tagged) :]
         votes = Counter(ballot for ballot in ballots if ballot is not None)
         if not votes:
             return candidates[0], {"votes": 0}
@@ -558,8 +536,7 @@ class ReAct(ZeroShot):
         top_p: float = 1.0,
         top_k: int = 0,
     ) -> None:
-        if not isinstance(template, Template):
-            template = find_template(template or model.template)
+        template = choose_template(template, model.template)
         if template.system:
             rules = "{rules}" if template.by_family else template.system
             system = _REACT_SYSTEM.replace("{rules}", rules)
@@ -666,7 +643,7 @@ class FewShot(ZeroShot):
         self._shown: dict[str, list[str]] = {}
 
     def _template_for(self, turn: Turn) -> Template:
-        room = self.model.max_context - self._max_new_tokens
+        room = prompt_room(self.model, self._max_new_tokens)
         instruction = str(turn.info.get("instruction", ""))
         chosen = self._chosen(turn)
         while True:

@@ -1,8 +1,8 @@
 """Prompt templates, and one episode's conversation as token ids.
 
-The template ``chat`` is for instruction-tuned models: rules and reply format in a system message,
+The template ``chat`` asks for think tags: rules and reply format in a system message,
 then one user message a turn, in the words of the family's ``Prompt``. ``coached`` adds an example
-reply, and names the format after an invalid action. ``native`` is for pretrained chat models: it
+reply, and names the format after an invalid action. ``native`` is the default for chat models: it
 leaves thinking to the model, and shows no example and no old list. ``brief`` is for models that
 learn a game by examples: the instruction once, then observations, with bare commands as replies.
 ``recent`` is for learning one game's route: the ends of the last two observations, and the command
@@ -14,21 +14,24 @@ score, a walkthrough or anything else the player may not.
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cache, partial
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
 
 from pz_agents.errors import ContextError, ModelError
-from pz_agents.models.protocol import Completion, LanguageModel, Message, past_reply
+from pz_agents.models.protocol import (
+    Completion,
+    LanguageModel,
+    Message,
+    past_reply,
+    prompt_room,
+)
 from pz_agents.prompting._command_forms import (
-    MAX_LIST_CHARS,
-    count_chars,
     replace_examples,
     summarize_commands,
 )
@@ -66,8 +69,6 @@ _NO_ANSWER = "(no answer)"
 """Stands for a past reply of thought alone: some APIs and chat templates refuse an empty one."""
 
 NATIVE = "native"
-
-_logger = logging.getLogger(__name__)
 
 
 @unpickle_with_defaults
@@ -155,6 +156,16 @@ def find_template(name: str) -> Template:
             f"Allowed: {', '.join(TEMPLATES)}"
         )
     return TEMPLATES[name]
+
+
+def choose_template(template: str | Template | None, of_model: str) -> Template:
+    """Return the given ``template``, else the one that pz has taught a model, else ``native``.
+
+    ``of_model`` is the model's attribute ``template``.
+    """
+    if isinstance(template, Template):
+        return template
+    return find_template(template or (NATIVE if of_model == "chat" else of_model))
 
 
 def for_family(template: Template, family: str | None, tag: str = "action") -> Template:
@@ -278,16 +289,6 @@ def write_command(template: Template, command: str, tag: str, commands: Sequence
     return write_reply(template, reply, tag, commands)
 
 
-@cache
-def _suggest_native(problem: str) -> None:
-    """Warn of a problem that the template ``native`` does not have, once in a process."""
-    _logger.warning(
-        "%s. Take the template `native`: --set template=native for pz-agents, "
-        "agent_kwargs.template=native for pz-bench, language.template=native for a prior",
-        problem,
-    )
-
-
 class _PastTurn(NamedTuple):
     """A message, its reply as ids with their end and as text, and the message without its list."""
 
@@ -344,7 +345,7 @@ class Conversation:
     @property
     def _room(self) -> int:
         """Tokens for a prompt; a server may tell of a shorter context while an episode runs."""
-        return self._model.max_context - max(self._max_new_tokens, self._reply_tokens)
+        return prompt_room(self._model, max(self._max_new_tokens, self._reply_tokens))
 
     def prompt_ids(self, turn: Turn, reply_tokens: int = 0) -> Ids:
         """Return the prompt [P] for ``turn``; call ``add_reply`` before the next one.
@@ -365,8 +366,6 @@ class Conversation:
         # A reply that is a number means nothing without its list.
         if commands and (template.trims_past or (template.commands and not template.numbered)):
             self._user_without_list = user_text(replace(template, reminder=""), observation, None)
-        if self._template.by_family:
-            self._warn_of_template(template, commands or ())
         history = template.history
         if self._past and (history is None or len(self._past) <= history):
             if template.trims_past:
@@ -420,19 +419,6 @@ class Conversation:
             for turn in self._past
         ]
         return has_lists
-
-    def _warn_of_template(self, template: Template, commands: Sequence[str]) -> None:
-        """Warn before a prompt with huge lists, or with think tags for a model that has its own."""
-        if not template.forms and count_chars(shown_commands(template, commands)) > MAX_LIST_CHARS:
-            _suggest_native(
-                f"a list of commands has over {MAX_LIST_CHARS:,} characters, and the template "
-                f"`{template.name}` sends it again in every later prompt"
-            )
-        if "<think>" in template.system and getattr(self._model, "_has_thinking", False):
-            _suggest_native(
-                f"{self._model.name} has its own thinking, and the think tags in the template "
-                f"`{template.name}` can switch it on or derail its replies"
-            )
 
     def _guide(self, guidance: str) -> None:
         """Put ``guidance`` before the next turn, as a system message of its own.

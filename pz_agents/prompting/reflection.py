@@ -24,6 +24,7 @@ from pz_agents.models.protocol import (
     GenerateRequest,
     LanguageModel,
     Message,
+    prompt_room,
 )
 from pz_agents.prompting._report_fields import read_fields
 from pz_agents.prompting.conversation import clip
@@ -168,7 +169,7 @@ def sample_reflections(
     ``seeds`` are one an episode; for ``episodes``, ``requests`` and ``ask`` see
     ``reflection_prompts``. ``constrained`` samples under ``report_grammar``.
     """
-    room = model.max_context - max_new_tokens
+    room = prompt_room(model, max_new_tokens)
     prompts = reflection_prompts(model, episodes, room, requests, ask)
     grammars = [
         report_grammar(episode, max_new_tokens) if constrained else None for episode, _ in episodes

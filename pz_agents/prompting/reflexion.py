@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from pz_agents.models.protocol import Completion, LanguageModel, counted
+from pz_agents.models.protocol import Completion, LanguageModel, choose_reply_limit, counted
 from pz_agents.models.records import collect_records
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template
@@ -61,7 +61,8 @@ class Reflexion(CallableAgent):
         model: plays and reflects.
         attempts: most attempts at an instance; 1 is ``zeroshot``.
         memory: most reflections in view, the newest.
-        reflection_tokens: most tokens of one; never more than a quarter of the context.
+        reflection_tokens: most tokens of one, within a quarter of the context. None takes 32,768
+            for an API model, and 256 for others.
 
     The others are those of ``ZeroShot``.
 
@@ -78,7 +79,7 @@ class Reflexion(CallableAgent):
         model: LanguageModel,
         attempts: int = 3,
         memory: int = 3,
-        reflection_tokens: int = 256,
+        reflection_tokens: int | None = None,
         temperature: float = 1.0,
         max_new_tokens: int | None = None,
         template: str | Template | None = None,
@@ -88,13 +89,15 @@ class Reflexion(CallableAgent):
     ) -> None:
         numbers = {"attempts": attempts, "memory": memory, "reflection_tokens": reflection_tokens}
         for name, value in numbers.items():
-            if value < 1:
+            if value is not None and value < 1:
                 raise ConfigError(f"{name}={value}: allowed are 1 and above")
         settings = (temperature, max_new_tokens, template, history, top_p, top_k)
         self._player = _Retrier(self._reflect, model, *settings)
         self._attempts = attempts
         self._memory = memory
-        self._reflection_tokens = min(reflection_tokens, model.max_context // 4)
+        self._reflection_tokens = min(reflection_tokens or 256, model.max_context // 4)
+        if reflection_tokens is None:
+            self._reflection_tokens = choose_reply_limit(model, self._reflection_tokens)
         self._temperature = temperature
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:

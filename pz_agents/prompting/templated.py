@@ -23,6 +23,7 @@ from pz_agents.models.protocol import (
     begin_reply,
     close_reply,
     counted,
+    prompt_room,
     training_sample,
 )
 from pz_agents.prompting._prompt_templates import (
@@ -153,7 +154,7 @@ class TemplatedAgent(CallableAgent):
         while True:
             messages = self._templates.write(variables, episode.history)
             ids = self.model.render(messages)
-            if len(ids) + self._max_new_tokens <= self.model.max_context or not episode.history:
+            if len(ids) <= prompt_room(self.model, self._max_new_tokens) or not episode.history:
                 break
             del episode.history[: (len(episode.history) + 1) // 2]
             self._warn_of_context()

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from pz_agents.errors import AgentError, Failure, ModelError
+from pz_agents.models.chat_seeds import seed_chats
 from pz_agents.models.records import Noted, collect_records
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.rollout.overlap import find_policy
@@ -36,7 +37,10 @@ class TurnRequests:
     def act(self, turns: Sequence[Turn]) -> Sequence[Any]:
         """Return what the agent answers. Several threads may call this, each for its own turns."""
         act = partial(self._agent.act, turns)
-        with collect_records(from_threads=not self._fits_context) as noted:
+        with (
+            collect_records(from_threads=not self._fits_context) as noted,
+            seed_chats(turns[0].seed if turns else 0),
+        ):
             try:
                 return list(self._fit(act) if self._fit and len(turns) == 1 else act())
             except Exception:

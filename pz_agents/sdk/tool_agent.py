@@ -24,6 +24,7 @@ from pz_agents.models.chat.message import Message, ToolCall
 from pz_agents.models.protocol import (
     GenerateRequest,
     LanguageModel,
+    choose_reply_limit,
     find_tool_calls,
     render_with_tools,
 )
@@ -93,7 +94,7 @@ class ToolAgent(CallableAgent):
         tools: functions and environment classes, or their names; see ``load_tools``.
         system: the system message; None takes the environment's instruction.
         temperature: 0 is greedy.
-        max_new_tokens: most tokens of one reply.
+        max_new_tokens: most tokens of one reply; None takes 32,768 for an API model, else 256.
         max_calls: most replies in a turn. After them, or with a full context, the answer is empty.
             An API model's oldest calls are dropped to fit its context.
 
@@ -113,9 +114,11 @@ class ToolAgent(CallableAgent):
         tools: str | Tool | Sequence[str | Tool] = (),
         system: str | None = None,
         temperature: float = 1.0,
-        max_new_tokens: int = 256,
+        max_new_tokens: int | None = None,
         max_calls: int = 10,
     ) -> None:
+        if max_new_tokens is None:
+            max_new_tokens = choose_reply_limit(model, 256)
         if temperature < 0 or min(max_new_tokens, max_calls) < 1:
             raise WrongAgentError(
                 f"temperature={temperature}, max_new_tokens={max_new_tokens}, "

@@ -20,7 +20,9 @@ from typing import Any
 
 from pz_agents._interleave import keep_others_waiting
 from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.models.chat_seeds import seed_chats
 from pz_agents.models.protocol import (
+    Chatting,
     Completion,
     GenerateRequest,
     LanguageModel,
@@ -205,7 +207,7 @@ def _add_calls(action: Any, calls: _Calls, *, counts: bool = True) -> Any:
     return replace(action, sample=sample, notes=notes, other_samples=tuple(filter(None, samples)))
 
 
-class _RecordingModel:
+class _RecordingModel(Chatting):
     """``model`` with the trainer's sampling; in a strand, ``generate`` waits for the batch."""
 
     concurrent_requests = 0
@@ -282,7 +284,8 @@ class _Strand:
         _current.set(self)
         try:
             self._await_answer()
-            self.outcome = function()
+            with seed_chats(self.seed):
+                self.outcome = function()
         except BaseException as error:  # the caller's thread deals with it
             self.outcome = error
         self.requests = None

@@ -46,7 +46,7 @@ def describe_tokens(model: LanguageModel, ids: Ids) -> list[Token]:
 
 
 def _find_bytes(model: LanguageModel, token_id: int) -> bytes | None:
-    chat = getattr(model, "chat", model)
+    chat = getattr(model, "chat_tokenizer", model)
     if isinstance(chat, ByteTokenizer):
         return bytes([token_id])
     if (tokenizer := getattr(chat, "tokenizer", None)) is None:

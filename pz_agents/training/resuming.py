@@ -40,7 +40,6 @@ ORIGINS = "origins.json"
 
 _ALSO_FREE = (
     ("max_env_steps",),
-    ("language", "keep_replies"),
     ("max_tokens_per_microbatch",),
     ("language_learner", "max_tokens_per_microbatch"),
 )

@@ -126,6 +126,7 @@ class RunMeter(LoggingMeter):
 
     def __init__(self, run: Mapping[str, Any], spec: str) -> None:
         self._folder, self._model = Path(run["folder"]), without_address(spec)
+        self.run_folder = self._folder
         self._terms = Bill(**run["terms"])
         self.price = price_of(spec, self._terms.prices)
         if self._terms.max_usd is not None:

@@ -16,15 +16,9 @@ from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import Matrix
 from pz_bench.runner.allowance import api_models, bill_others
-from pz_bench.runner.bill_range import PROMPTED
 from pz_bench.runner.job import Job
 from pz_bench.store.spending import read_spending
-from pz_envs.catalog import families, find
 
-_REASONING_TOKENS = 2048
-"""A reply limit from which on the model is taken for one that reasons."""
-
-_COMPETITION_TOKENS = 32_768
 _OF_AGENTS = (CHANGED, STATE_CHANGED, SHARED, SLOW_AGENT)
 _STATED_LIMIT = re.compile(r"\b(\d{1,6}) (?:moves|turns|steps|guesses|attempts)\b")
 
@@ -52,34 +46,6 @@ def list_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
     if unused := [glob for glob in find_unused(matrix.prices, models) if glob != "*"]:
         names = ", ".join(sorted(set(map(without_address, models)))) or "none"
         yield f"no model is billed at the price of {', '.join(unused)}. The models are: {names}"
-
-
-def list_advice(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield what to know before pending cells of API models spend money; a line may repeat."""
-    for spec in (job.spec for job in jobs if job.state == "owed" and not job.spec.protocol):
-        if not (spec.model or "").startswith("openai:") or spec.algorithm not in PROMPTED:
-            continue
-        kwargs, family = spec.agent_kwargs, find(spec.env).family
-        has_lists = family not in families() or families()[family].lists_commands
-        if has_lists and spec.max_turns > 1 and "template" not in kwargs:
-            yield (
-                "the template `chat` sends old thoughts and lists of commands again in every "
-                "prompt. For a chat model, `native` costs less: --set agent_kwargs.template=native"
-            )
-        reply_tokens = kwargs.get("max_new_tokens")
-        if not isinstance(reply_tokens, int) or reply_tokens < _REASONING_TOKENS:
-            continue
-        if spec.algorithm == "reflexion" and "reflection_tokens" not in kwargs:
-            yield (
-                "reflections have their own short limit, which cuts a reasoning model's plan: "
-                f"--set agent_kwargs.reflection_tokens={reply_tokens}"
-            )
-        if family == "math" and reply_tokens < _COMPETITION_TOKENS:
-            yield (
-                f"in competition math, such as AIME, {reply_tokens:,} tokens cut many replies of a "
-                f"reasoning model: --set agent_kwargs.max_new_tokens={_COMPETITION_TOKENS}, and "
-                "give the model's whole context as ?context=N"
-            )
 
 
 def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterator[str]:

@@ -85,7 +85,6 @@ def measure_selection(
         on_cpu = not node.devices and any(cell.need.gpus for cell in owed)
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_price, on_cpu=on_cpu)
         warn(notes.list_warnings(cells))
-        warn(dict.fromkeys(api_notes.list_advice(owed)))
         warn(notes.list_reused_programs(cells))
         if runtime is not None:
             check_nodes(runtime, runs, owed)

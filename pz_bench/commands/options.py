@@ -63,10 +63,9 @@ ModelOption = Annotated[
         "--model",
         "--models",
         metavar="MODEL",
-        help="Language models: a name, a folder, a hub id, or openai:NAME@URL for an API. "
+        help="Language models: a name, a folder, a hub id, or openai:NAME[@URL] for an API. "
         "Several: a,b. With --matrix, one of its models or "
-        "a pattern like '*7B*' selects those cells; any other model replaces its models. "
-        "A pretrained chat model plays best with --set agent_kwargs.template=native.",
+        "a pattern like '*7B*' selects those cells; any other model replaces its models.",
     ),
 ]
 SeedsOption = Annotated[

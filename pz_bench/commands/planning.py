@@ -64,7 +64,6 @@ def print_plan(
             )
         say(plan_table.to_text(lines, gpu_price, node, runs))
         warn(notes.list_warnings(cells))
-        warn(dict.fromkeys(api_notes.list_advice(cells)))
         warn(notes.list_stale(cells))
         warn(notes.list_problems(runs, cells))
         if rehearse:

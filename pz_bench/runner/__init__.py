@@ -40,7 +40,6 @@ from pz_bench.runner.job import Job as Job
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
 from pz_bench.runner.lookup import read_cells
-from pz_bench.runner.metering import mark_fresh
 from pz_bench.runner.node import Node, Schedule
 from pz_bench.runner.planning import first_owed as first_owed
 from pz_bench.runner.planning import is_stale as is_stale
@@ -443,8 +442,6 @@ class _Pool:
             job.misplayed, job.changes = "", ()
         store.create_cell(self.runs, job.spec, job.parts)
         create_record(folder, job.outline)
-        if job.fresh and api_models(job.spec):
-            mark_fresh(folder, self.started)
         job.fresh, job.stale = False, False
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)

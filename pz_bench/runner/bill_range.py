@@ -13,8 +13,7 @@ from typing import Any
 import numpy as np
 
 from pz_agents.models.metering import Spending, sum_spending
-from pz_agents.models.openai import parse_spec
-from pz_agents.models.openai.context import Estimate
+from pz_agents.models.openai import estimate_context, parse_spec
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.protocol import ChatModel, Completion, GenerateRequest
 from pz_agents.prompting.reflexion import Reflexion
@@ -26,13 +25,13 @@ from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.game_probe import MOST_TURNS, ProbedGame
 from pz_bench.runner.job import BillRange
 
-BILL_ASSUMPTIONS = (
-    "Tokens count each prompt whole, at four characters a token. Assumed: a context of "
-    f"{Estimate(None).ids:,} tokens, unless the model has ?context=N."
-)
+BILL_ASSUMPTIONS = "Tokens count each prompt whole, at four characters a token."
 
 _THOUGHT_TOKENS = 24
 """A reply's thought at the upper end of a range: one sentence."""
+
+_REFLECTION_TOKENS = 256
+"""A reflection at the upper end of a range, without reasoning."""
 
 FURTHER_TOKENS = 100
 """Further tokens of thought in each reply, whose price a plan states beside its range."""
@@ -50,10 +49,11 @@ _HIGH_MARGIN = 1.03
 class _CountingModel(ChatModel):
     """Stands for an API model: says its ``reply``, and notes what each request is billed."""
 
+    is_api = True
+
     def __init__(self, spec: str) -> None:
-        name, _, settings = parse_spec(spec)
-        super().__init__(name, PieceTokenizer())
-        self.max_context = Estimate(settings.context).ids
+        super().__init__(parse_spec(spec)[0], PieceTokenizer())
+        self.max_context = estimate_context(spec)
         self.reply = ""
         self.bills: list[Spending] = []
         self._last_prompt = np.empty(0, np.int32)
@@ -121,7 +121,7 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     if isinstance(agent, Reflexion):
         # A reflection reads the whole attempt, which has up to twice the tokens of a mean prompt.
         read = 2 * high.prompt_tokens // high.requests
-        reflection = Spending(read, agent._reflection_tokens, requests=1)
+        reflection = Spending(read, min(agent._reflection_tokens, _REFLECTION_TOKENS), requests=1)
         reflections = _scale(reflection, spec.episodes * (agent._attempts - 1))
         high = sum_spending([_scale(high, agent._attempts), reflections])
         further = _scale(further, agent._attempts)

@@ -56,7 +56,7 @@ from pz_bench.runner.cell_notes import (
 )
 from pz_bench.runner.evaluation import describe_play, evaluation_of, policy_of
 from pz_bench.runner.lookup import add_episodes, compare_with_today, pair_with_today
-from pz_bench.runner.metering import meter_cell, meter_training, renew_replies
+from pz_bench.runner.metering import meter_cell, meter_training
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
 from pz_bench.runner.protocol_env import make_cell_env
@@ -137,7 +137,6 @@ def measure(folder: Path) -> int:
         with (
             store.hold_cell(folder, wait_seconds=_LOCK_SECONDS),
             note_outputs(command_of(spec.algorithm, spec.train), folder),
-            renew_replies(folder),
         ):
             try:
                 start_recording(folder, spec)
@@ -410,7 +409,7 @@ def _evaluate(
     from pz_agents.rollout.evaluate import held_out_kwargs, play_evaluation
 
     decode = None if model is None else model.decode
-    tokenizer = getattr(model, "chat", None) or getattr(model, "_chat", None)
+    tokenizer = getattr(model, "chat_tokenizer", None) or getattr(model, "_chat", None)
     decode_prompt = getattr(tokenizer, "decode_prompt", None)
     evaluation, default = store.read_cell(folder).evaluation, choose_concurrency(spec, model)
     concurrency = overlap.choose_concurrency(agent, default)

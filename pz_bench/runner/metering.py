@@ -10,7 +10,6 @@ are replayed without new requests when it resumes.
 from __future__ import annotations
 
 import contextlib
-import json
 import signal
 import threading
 import time
@@ -21,7 +20,7 @@ from typing import Any
 from pz_agents.errors import LimitReachedError, ModelError
 from pz_agents.models.metering import Spending, is_recent, list_api_models
 from pz_agents.models.prices import price_of
-from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before, wait_for_replies
+from pz_agents.models.reply_log import LoggingMeter, wait_for_replies
 from pz_agents.models.reservations import FindWorst
 from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import RunMeter, check_priced, meter_run
@@ -33,11 +32,9 @@ from pz_bench.store.progress import mark_rate_limit
 from pz_bench.store.sharing import Ledger
 from pz_bench.store.spending import SPENDING_FILES, read_spending, write_spending
 from pz_envs.errors import DataError
-from pz_envs.files import write_atomic
 
 REPLIES = "replies.jsonl"
 
-_FRESH = "fresh.json"
 _STOP_SECONDS = 60.0
 
 
@@ -167,18 +164,6 @@ def meter_training(folder: Path) -> Iterator[None]:
     except LimitReachedError:
         time.sleep(_STOP_SECONDS)  # the runner stops the cell, which then stays pending
         raise KeyboardInterrupt from None
-
-
-def mark_fresh(folder: Path, timestamp: float) -> None:
-    """Note that a cell takes no cached reply from before ``timestamp``, also when it resumes."""
-    write_atomic(folder / _FRESH, json.dumps({"since": timestamp}))
-
-
-def renew_replies(folder: Path) -> contextlib.AbstractContextManager[None]:
-    """Return a context in which a cell that ``mark_fresh`` has marked asks its prior again."""
-    if not (folder / _FRESH).is_file():
-        return contextlib.nullcontext()
-    return ignore_replies_before(json.loads((folder / _FRESH).read_bytes())["since"])
 
 
 @contextlib.contextmanager

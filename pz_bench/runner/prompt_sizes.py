@@ -19,10 +19,9 @@ from pz_agents._user_code import describe_error
 from pz_agents.learner.memory import PromptTokens
 from pz_agents.llm_rl.stand_in import StandIn
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
-from pz_agents.models.openai import parse_spec
-from pz_agents.models.openai.context import Estimate
+from pz_agents.models.openai import estimate_context
 from pz_agents.models.protocol import ChatModel, Completion
-from pz_agents.prompting.conversation import Conversation, find_template, for_family, write_reply
+from pz_agents.prompting.conversation import Conversation, choose_template, for_family, write_reply
 from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec, canonical, training_settings
 from pz_bench.runner.allowance import api_models
@@ -133,14 +132,13 @@ def _load_stand_in(name: str) -> Any:
     if not name.startswith("openai:"):
         return StandIn(name)
     model: Any = ChatModel(name, ByteTokenizer())
-    _, _, settings = parse_spec(name)
-    model.max_context = Estimate(settings.context).ids * _BYTES_PER_TOKEN
+    model.max_context = estimate_context(name) * _BYTES_PER_TOKEN
     return model
 
 
 def _measure_agent(spec: CellSpec, model: Any, game: ProbedGame) -> PromptSizes:
     kwargs = agent_kwargs_of(spec)
-    template = find_template(kwargs.get("template") or model.template)
+    template = choose_template(kwargs.get("template"), model.template)
     conversation = Conversation(model, template, max_new_tokens=1)
     steps = game.list_turns(spec.env, game.by_expert[0])
     lengths, added, cached = [], [], np.empty(0, np.int32)
@@ -181,7 +179,7 @@ def _extend(
     growth = max(lengths[-1] - lengths[0], 0) / max(len(lengths) - 1, 1)
     shown = turns if history is None else history
     later = [lengths[0] + growth * min(turn, shown) for turn in range(len(lengths), turns)]
-    unit = _BYTES_PER_TOKEN if isinstance(model.chat, ByteTokenizer) else 1
+    unit = _BYTES_PER_TOKEN if isinstance(model.chat_tokenizer, ByteTokenizer) else 1
     return PromptSizes(
         tuple(round(min(length, model.max_context) / unit) for length in (*lengths, *later)),
         PromptTokens(round(added[0] / unit), round(statistics.fmean(added[1:] or added) / unit)),

@@ -38,7 +38,7 @@ class PlannedModel(ChatModel):
 
     def _encode_reply(self, reply):
         message = {"role": "assistant", "content": reply} if isinstance(reply, str) else reply
-        writer = self.chat.replies
+        writer = self.chat_tokenizer.replies
         turn = writer.write([{"role": "user", "content": "?"}], writer.prepare(message))
         return self.encode(turn.reply, marks=True)
 

@@ -43,7 +43,7 @@ from pz_agents.models.openai.connection import (
     OutOfTokensError,
     TooLongError,
 )
-from pz_agents.models.openai.context import ContextLength, Trial
+from pz_agents.models.openai.context import ContextLength, Estimate, Trial
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.openai.refusals import (
     NO_FILTERS,
@@ -181,6 +181,12 @@ def parse_spec(spec: str) -> tuple[str, str, ServerSettings]:
     return model, url, settings
 
 
+def estimate_context(spec: str) -> int:
+    """Return the ``max_context`` of a spec's model, as far as it is known without its server."""
+    name, url, settings = parse_spec(spec)
+    return Estimate(settings.context or find_known_model(name, url).context).ids
+
+
 class OpenAIModel(ChatModel):
     """A ``LanguageModel`` behind a server with OpenAI's API.
 
@@ -200,6 +206,8 @@ class OpenAIModel(ChatModel):
         ConfigError: the package ``openai`` is not installed.
         ModelError: the tokenizer folder cannot be read.
     """
+
+    is_api = True
 
     def __init__(self, name: str, url: str, settings: ServerSettings) -> None:
         self._pieces = PieceTokenizer()
@@ -242,11 +250,6 @@ class OpenAIModel(ChatModel):
         self._warned: set[str] = set()
         self._stops = StopSender()
         self.meter = Meter()
-
-    @property
-    def _has_thinking(self) -> bool:
-        """A server's chat template is hidden, but a user who sets its switch knows of one."""
-        return self._settings.enable_thinking is not None or super()._has_thinking
 
     @property
     def max_context(self) -> int:

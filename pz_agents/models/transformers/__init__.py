@@ -327,7 +327,7 @@ class TransformersModel(ConstrainingModel):
         mapped = self._mapped if self.is_mapped and self._mapped and self._mapped.is_exact else None
         network = mapped.network if mapped else self.network
         with without_progress_bars():
-            tokenizer_class = type(self.chat.tokenizer).__name__
+            tokenizer_class = type(self.chat_tokenizer.tokenizer).__name__
             self.origin.save(network, Path(folder), tokenizer_class=tokenizer_class)
         if mapped:
             mapped.release()
@@ -378,7 +378,7 @@ class TransformersModel(ConstrainingModel):
     def _constraint(self, request: GenerateRequest) -> Constraint | None:
         """Return what restricts one reply to ``request``; None if it is free."""
         if request.grammar is not None:
-            return self.chat.grammars.compile(request.grammar).matcher().allowed_next
+            return self.chat_tokenizer.grammars.compile(request.grammar).matcher().allowed_next
         return partial(allowed_next, request.choices) if request.choices else None
 
     def _generate_on_cpu(
@@ -422,7 +422,7 @@ class TransformersModel(ConstrainingModel):
         if reason:
             kind = type(network).__name__
             raise ModelError(f"The {kind} in {folder} {reason}. {TAKES}")
-        tokenizer = self.chat.tokenizer
+        tokenizer = self.chat_tokenizer.tokenizer
         used = self.render([{"role": "user", "content": "?"}]).tolist()
         used += self.render([{"role": "user", "content": "?"}], continuation=True).tolist()
         # Special tokens that no prompt has, such as those for images, may lack an embedding.

@@ -369,7 +369,7 @@ class VllmModel(ConstrainingModel):
             return {}
         from vllm.sampling_params import StructuredOutputsParams
 
-        lark = self.chat.grammars.compile(request.grammar).lark
+        lark = self.chat_tokenizer.grammars.compile(request.grammar).lark
         return {"structured_outputs": StructuredOutputsParams(grammar=lark)}
 
     async def _score_reply(self, request: GenerateRequest, ids: Ids) -> LogProbs:

@@ -101,7 +101,7 @@ class AnswerPrior(LanguagePrior):
         except (OSError, UnicodeDecodeError, jinja2.TemplateError) as error:
             raise ConfigError(f"prompt_template {path} cannot be used: {error}") from error
         self._path = path
-        tokenizer = getattr(getattr(model, "chat", None), "tokenizer", None)
+        tokenizer = getattr(getattr(model, "chat_tokenizer", None), "tokenizer", None)
         self._bos: int | None = getattr(tokenizer, "bos_token_id", None)
         self.numbered = model.template == "compact"
         self.reply_tokens = min(settings.max_new_tokens, model.max_context // 2)

@@ -225,7 +225,7 @@ def test_playing_loads_no_teacher_and_learning_loads_one(monkeypatch):
 def test_one_more_token_makes_another_tokenizer(relative):
     other = load_tokens(relative)
     assert have_one_tokenizer(model("mini"), other)
-    other.chat.tokenizer.add_tokens(["<think>"])
+    other.chat_tokenizer.tokenizer.add_tokens(["<think>"])
     assert not have_one_tokenizer(model("mini"), other)
 
 

@@ -207,7 +207,7 @@ def test_a_run_uses_the_sampler_and_resumes_to_the_same_bytes(tiny, tmp_path, mo
     from pz_agents.training.settings import TrainSettings
 
     make_network().save_pretrained(tmp_path / "model")
-    tiny.chat.tokenizer.save_pretrained(tmp_path / "model")
+    tiny.chat_tokenizer.tokenizer.save_pretrained(tmp_path / "model")
     settings = TrainSettings(
         env="pz/Sokoban-v0",
         model=str(tmp_path / "model"),

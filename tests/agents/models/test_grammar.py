@@ -143,7 +143,7 @@ def test_a_thought_before_json_is_not_in_the_text(template):
     model, thoughts = ConstrainingModel("walk", chat_of(template)), set()
     request = GenerateRequest(model.render(QUESTION), 999, 0, grammar=Grammar.json(TRIP))
     for seed in range(4):
-        ids = walk(model.chat, request.grammar, seed)
+        ids = walk(model.chat_tokenizer, request.grammar, seed)
         text = model.reply_text(request.prompt_ids, model.decode(ids))
         done = model._add_masks(request, Completion(ids, np.zeros(len(ids)), text, "stop", 0))
         Trip.model_validate_json(done.text)
@@ -155,7 +155,7 @@ def test_a_thought_before_json_is_not_in_the_text(template):
 @pytest.mark.parametrize("template", ["qwen2_5", "qwen3_5_think"])
 def test_a_free_thought_ends_in_time_for_a_listed_command(template, words):
     model = ChatModel("walk", wrap(make_tokenizer(source_of(template), (), words, "<|im_end|>")))
-    replies = [model.decode(walk(model.chat, ACTION, seed)) for seed in range(20)]
+    replies = [model.decode(walk(model.chat_tokenizer, ACTION, seed)) for seed in range(20)]
     texts = [model.reply_text(model.render(QUESTION), reply) for reply in replies]
     pattern = re.compile("<think>.{1,5}</think>\n<action>(.*)</action>", re.DOTALL)
     assert {pattern.fullmatch(text)[1] for text in texts} == set(COMMANDS)
@@ -163,14 +163,16 @@ def test_a_free_thought_ends_in_time_for_a_listed_command(template, words):
 
 def test_an_integer_without_bounds_ends(tiny):
     schema = {"properties": {"value": {"type": "integer"}}, "required": ["value"]}
-    replies = [tiny.decode(walk(tiny.chat, Grammar.json(schema), seed)) for seed in range(200)]
+    replies = [
+        tiny.decode(walk(tiny.chat_tokenizer, Grammar.json(schema), seed)) for seed in range(200)
+    ]
     assert 10**17 < max(abs(json.loads(reply)["value"]) for reply in replies) <= 10**18
 
 
 def test_fields_in_quotes_make_json(tiny):
     grammar = Grammar.sequence('{"why": "', Free(30), '", "step": ', Regex(r"[1-9]\d?"), "}")
     for seed in range(20):
-        assert 0 < json.loads(tiny.decode(walk(tiny.chat, grammar, seed)))["step"] < 100
+        assert 0 < json.loads(tiny.decode(walk(tiny.chat_tokenizer, grammar, seed)))["step"] < 100
 
 
 @pytest.mark.parametrize(("name", "goes_on"), [("tiny", False), ("tiny", True), ("mini", False)])
@@ -257,7 +259,7 @@ def test_the_fields_of_a_chat_request_choose_the_grammar():
     with pytest.raises(GrammarError, match="of the tool `bad`"):
         chat_grammar(model, None, [tool("bad", {"properties": 3})], "required")
     with pytest.raises(GrammarError, match="no constrained decoding"):
-        chat_grammar(ChatModel("plain", model.chat), as_json, None, None)
+        chat_grammar(ChatModel("plain", model.chat_tokenizer), as_json, None, None)
 
 
 def test_tool_arguments_keep_their_characters():

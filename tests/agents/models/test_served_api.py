@@ -22,7 +22,7 @@ def calling(name, arguments, content=None):
 
 
 def ask(model, text="Reply in <action></action>.", earlier=(), **options):
-    prompt = model.chat.render([{"role": "user", "content": text}, *earlier], **options)
+    prompt = model.chat_tokenizer.render([{"role": "user", "content": text}, *earlier], **options)
     return model.generate([GenerateRequest(prompt, 50, seed=0)])[0]
 
 

@@ -241,5 +241,5 @@ def test_a_template_that_drops_tools_is_refused_and_can_be_replaced(micro, tmp_p
     load_model(f"{micro}?chat_template={own}").save(tmp_path / "saved")
     own.unlink()
     saved = load_model(str(tmp_path / "saved"))
-    assert saved.chat.tokenizer.chat_template == source_of("qwen2_5")
+    assert saved.chat_tokenizer.tokenizer.chat_template == source_of("qwen2_5")
     load_agent("tools", model=saved)

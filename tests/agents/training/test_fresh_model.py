@@ -132,7 +132,7 @@ def test_killed_run_resumes_to_the_same_bytes(tmp_path):
     resumed = train_both(build(tmp_path / "killed", **values), tmp_path / "killed")
     assert read_weights(resumed) == read_weights(whole)
     assert read_weights(whole) != read_weights(tmp_path / "whole" / "fresh-model")
-    assert len(load_model(str(resumed)).chat.encode("open right")) == 2
+    assert len(load_model(str(resumed)).chat_tokenizer.encode("open right")) == 2
 
 
 @pytest.mark.slow

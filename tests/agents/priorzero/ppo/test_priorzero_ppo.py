@@ -209,7 +209,7 @@ def test_a_prompt_that_is_too_long_loses_its_oldest_turns():
 def test_a_template_may_begin_with_the_models_first_token(tmp_path):
     path, model = tmp_path / "own.jinja", load_model("tiny")
     path.write_text("{{bos_token}}{{ observation }}")
-    tokenizer = model.chat.tokenizer
+    tokenizer = model.chat_tokenizer.tokenizer
     tokenizer.bos_token = tokenizer.eos_token
     text, ids = AnswerPrior(model, settings(prompt_template=str(path))).prompt(MOMENT)
     assert ids.tolist() == [tokenizer.eos_token_id, *model.encode(text)]
