@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from pz_agents.errors import Failure
@@ -23,6 +23,8 @@ _DELETED_SETTINGS: Mapping[str, tuple[str, ...]] = {
     "language": ("keep_replies",),
 }
 """By section, the switches that went with format 13. A stored run goes on as if each were on."""
+
+_PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion")
 
 _RENAMED_IN_PPO = {
     "rollout_batch_size": "groups_per_step",
@@ -157,6 +159,25 @@ def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str,
             for switch in switches:
                 section.pop(switch, None)
     return values
+
+
+def upgrade_template(
+    values: Mapping[str, Any], version: int | None, read_own_template: Callable[[], str]
+) -> dict[str, Any]:
+    """Return a run's settings, or its record of play, with the template that it was played in.
+
+    Up to format 12, no template meant `chat` for a chat model. ``read_own_template`` returns the
+    attribute ``template`` of the run's model.
+    """
+    is_unset = (version or 0) < 13 and "template" in values and values["template"] is None
+    is_prompted = values.get("agent", "zeroshot") in _PROMPTED
+    # Rows that were taught bare are asked in a template of their own.
+    is_bare = values.get("instruction") == "" or (
+        values.get("algorithm") == "sft" and values.get("datasets")
+    )
+    if is_unset and is_prompted and not is_bare and read_own_template() == "chat":
+        return {**values, "template": "chat"}
+    return dict(values)
 
 
 def upgrade_module_name(module: str) -> str:

@@ -30,6 +30,7 @@ Values = dict[str, Any]
 _WORD_GAMES = {"Crates": Crates, "Opposite": Opposite}
 _WORD_TASK_BY_SEED = re.compile(r"(Crates|Opposite)/(train|dev|test)/([0-9]+)")
 _R3L = ("r3l", "r3l-trinity-fork", "r3l-trinity-release")
+_PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion", "tools")
 _GRID_TITLE = "Seven methods in six environments"
 
 _PICKLED_FIELDS = """
@@ -65,6 +66,10 @@ def upgrade_cell(
         values["upgraded_train"] = _upgrade_train(values["identity"]["spec"]["algorithm"], train)
     if "evaluation" not in values:
         values["evaluation"] = _derive_evaluation(values["spec"])
+    if defaults := _list_old_model_defaults(values["spec"], values.get("play") or {}):
+        for name in ("spec", "given", "evaluation"):
+            kwargs = defaults | (values[name].get("agent_kwargs") or {})
+            values[name] = values[name] | {"agent_kwargs": kwargs}
     return values
 
 
@@ -72,6 +77,20 @@ def _name_change(sentence: str) -> str:
     """Return the change that 0.6.0 stored as a sentence. Of a request, it named the one field."""
     names = (change.name for change in CHANGES if change.sentence.startswith(sentence))
     return next(names, "request-fields")
+
+
+def _list_old_model_defaults(spec: Values, play: Values) -> Values:
+    """Return what a built-in agent took for a chat model up to format 12, unless it was given."""
+    algorithm, kwargs = spec["algorithm"], spec.get("agent_kwargs") or {}
+    if algorithm not in _PROMPTED:
+        return {}
+    if not str(spec.get("model")).removeprefix("supervised:").startswith("openai:"):
+        return {"template": "chat"} if play.get("template") == "chat" else {}
+    if algorithm == "tools":
+        return {"max_new_tokens": 256}
+    tokens = play.get("max_new_tokens") or (4096 if kwargs.get("template") == "native" else 512)
+    reflection = {"reflection_tokens": 256} if algorithm == "reflexion" else {}
+    return {"template": "chat", "max_new_tokens": tokens, **reflection}
 
 
 def _derive_lookup_keys(values: Values, read_training: Callable[[], Mapping[str, Any]]) -> Values:

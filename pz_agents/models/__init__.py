@@ -182,11 +182,11 @@ def read_own_template(spec: str) -> str:
     A model whose files are not here is taken for a chat model.
     """
     name = strip_backend(spec)
-    if name.startswith(_RECIPE):
+    if name == "smollm2" or name.startswith(_RECIPE):
         return "brief"
     if name.startswith("scripted:"):
         return "compact"
-    if name == "smollm2" or name.startswith("openai:") or name.endswith(".gguf"):
+    if name.startswith("openai:") or name.endswith(".gguf"):
         return "chat"
     with contextlib.suppress(ModelError, OSError):
         folder = find_folder(name, weights=False, download=False)

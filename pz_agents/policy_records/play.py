@@ -8,6 +8,7 @@ releases get theirs from ``config.json``. Reading a record loads no model and ru
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -21,7 +22,8 @@ import pydantic
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import ModelError
-from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder
+from pz_agents.migrate import upgrade_template
+from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder, read_own_template
 from pz_agents.models._choices import read_choose
 from pz_agents.models._specs import SPECIALISTS
 from pz_agents.models.files.commits import strip_backend
@@ -317,7 +319,8 @@ def read_player_record(folder: str) -> PlayRecord:
 
 def _read_file(path: Path) -> PlayRecord:
     values = read_config(path)
-    check_format(values.pop(FORMAT_KEY, None), path)
+    check_format(version := values.pop(FORMAT_KEY, None), path)
+    values = upgrade_template(values, version, lambda: read_own_template(str(path.parent)))
     return parse_settings(PlayRecord, values, str(path))
 
 
@@ -327,6 +330,8 @@ def read_run_record(folder: str | Path) -> PlayRecord:
     settings = read_config(config) if config.is_file() else {}
     if "algorithm" not in settings:
         return PlayRecord()
+    read_template = functools.partial(read_own_template, str(settings.get("model")))
+    settings = upgrade_template(settings, settings.get(FORMAT_KEY), read_template)
     is_built_in = settings["algorithm"] in ALGORITHMS  # a user's file is not run
     return record_of_settings(settings if is_built_in else {**settings, "algorithm": ""})
 

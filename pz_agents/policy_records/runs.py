@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_agents.migrate import upgrade_settings
+from pz_agents.migrate import upgrade_settings, upgrade_template
+from pz_agents.models import read_own_template
 from pz_agents.models.files.folders import read_config
 from pz_envs._formats import FORMAT_KEY
 
@@ -27,8 +29,14 @@ def read_run_settings(folder: str | Path) -> dict[str, Any] | None:
         if str(folder) and os.path.isfile(place / "config.json"):
             settings = read_config(place / "config.json")
             if isinstance(settings.get("algorithm"), str):
-                return upgrade_settings(settings, settings.get(FORMAT_KEY))
+                return _upgrade(settings)
     return None
+
+
+def _upgrade(saved: Mapping[str, Any]) -> dict[str, Any]:
+    version = saved.get(FORMAT_KEY)
+    values = upgrade_settings(saved, version)
+    return upgrade_template(values, version, lambda: read_own_template(str(values.get("model"))))
 
 
 def find_run_folder(name: str) -> Path:

@@ -455,9 +455,9 @@ class SelfConsistency(BestOfN):
     """Samples ``n`` replies a turn and plays what most of them say, whatever they thought.
 
     The vote is on the command or answer that the game reads, not on the words around it: case and
-    spaces do not matter, and numbers are equal when their values are (0.5 and 1/2). Every reply that
-    the game can read votes; where there is none, the first is played. A tie goes to a reply with a
-    tag, and then to what was sampled first.
+    spaces do not matter, and numbers are equal when their values are (0.5 and 1/2). Every reply
+    that the game can read votes; where there is none, the first is played. A tie goes to a reply
+    with a tag, and then to what was sampled first.
 
     The arguments are those of ``BestOfN``.
 

@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_agents.migrate import upgrade_settings
+from pz_agents.migrate import upgrade_settings, upgrade_template
+from pz_agents.models import read_own_template
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
@@ -52,7 +53,8 @@ def read_config_json(path: Path) -> dict[str, Any]:
     """
     saved = read_versioned_json(path)
     version = saved.pop(FORMAT_KEY)
-    return upgrade_settings(saved, version)
+    values = upgrade_settings(saved, version)
+    return upgrade_template(values, version, lambda: read_own_template(str(values.get("model"))))
 
 
 def check_json_format(path: Path) -> None:

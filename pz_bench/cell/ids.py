@@ -20,7 +20,10 @@ from typing import Any
 
 from pz_agents import methods
 from pz_agents.evaluation.trained import find_learner
-from pz_agents.models import change_folder, model_identity
+from pz_agents.models import change_folder, model_identity, read_own_template
+from pz_agents.models.files.commits import strip_backend
+from pz_agents.models.protocol import API_REPLY_TOKENS
+from pz_agents.prompting.conversation import NATIVE
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import complete_name, installed_agent
 from pz_agents.training import checkpoint
@@ -111,6 +114,7 @@ def identity(spec: Spec) -> dict[str, Any]:
     options = spec.train.get("agent_kwargs", {}) if trained else spec.agent_kwargs
     program_files = command and hash_inputs(command, options)
     optional = {"corrections": corrections, PROGRAM_FILES: program_files}
+    optional["model_defaults"] = not command and _list_model_defaults(spec)
     return {name: part for name, part in optional.items() if part} | {
         "spec": settings,
         "first_env_seed": evaluation_seed(spec.env, 0),
@@ -123,6 +127,20 @@ def identity(spec: Spec) -> dict[str, Any]:
         else _source_hash(spec.algorithm, spec.player, installed),
         "versions": versions,
     }
+
+
+def _list_model_defaults(spec: Spec) -> dict[str, Any]:
+    """Return the arguments that an untrained cell's agent takes from its kind of model."""
+    if spec.model is None or spec.is_trained or spec.run_method or spec._has_prompt:
+        return {}
+    defaults: dict[str, Any] = {}
+    if spec.algorithm != "tools" and read_own_template(spec.model) == "chat":
+        defaults["template"] = NATIVE
+    if strip_backend(spec.model).startswith("openai:"):
+        defaults["max_new_tokens"] = API_REPLY_TOKENS
+        if spec.algorithm == "reflexion":
+            defaults["reflection_tokens"] = API_REPLY_TOKENS
+    return {name: value for name, value in defaults.items() if name not in spec.agent_kwargs}
 
 
 def map_arguments(spec: Spec, value: Any, change: Callable[[str], str]) -> Any:
