@@ -330,7 +330,7 @@ class Chatting:
         *,
         max_new_tokens: int | None = None,
         temperature: float = 1.0,
-        seed: int | None = None,
+        seed: int | Sequence[int] | None = None,
     ) -> Any:
         """Return the text of the reply without its thoughts; for a batch, a list of them.
 
@@ -342,7 +342,8 @@ class Chatting:
             max_new_tokens: None is 32,768 for an API model, and else 4,096 or a quarter of the
                 context.
             temperature: 0 is greedy. In training, the run's holds.
-            seed: None takes a new one from the turn that is played, and 0 outside a turn.
+            seed: one for all, or one for each conversation. None takes a new one from the turn that
+                is played, and 0 outside a turn.
 
         Raises:
             ModelError: ``messages`` has another form, or the model fails.
@@ -356,9 +357,13 @@ class Chatting:
             max_new_tokens = choose_reply_limit(self, local)
         if seed is None:
             seed = draw_chat_seed()
+        if not isinstance(seed, Sequence):
+            seed = [derive_seed(seed, number) for number in range(len(conversations))]
+        if len(seed) != len(conversations):
+            raise ModelError(f"chat() got {len(seed)} seeds for {len(conversations)} conversations")
         requests = [
-            GenerateRequest(self.render(chat), max_new_tokens, derive_seed(seed, n), temperature)
-            for n, chat in enumerate(conversations)
+            GenerateRequest(self.render(conversation), max_new_tokens, own_seed, temperature)
+            for conversation, own_seed in zip(conversations, seed, strict=True)
         ]
         texts = []
         for reply in self.generate(requests) if requests else ():

@@ -29,7 +29,6 @@ from pz_agents.models.reply_log import TRANSPORT_OPTIONS, append_reply, read_rep
 from pz_agents.types import Ids, LogProbs
 from pz_envs.errors import InfraError
 
-_FOLDER = "prior_replies"
 _TRANSPORT = {*TRANSPORT_OPTIONS, "tokenizer"}  # the tokenizer is part of the model's identity
 
 _GREETING = [{"role": "user", "content": "Reply with the word OK."}]
@@ -54,9 +53,9 @@ class ServedModel:
     def __init__(self, model: OpenAIModel, spec: str, *, keeps: bool) -> None:
         self._model, self._keeps = model, keeps
         options = parse_spec(spec)[2].model_dump_json(exclude=_TRANSPORT, exclude_defaults=True)
-        name = f"{_hash(model_identity(spec), options)}.jsonl"
+        name = f".prior-replies-{_hash(model_identity(spec), options)}.jsonl"
         run = model.meter.run_folder
-        self._file = run / _FOLDER / name if run and keeps else None
+        self._file = run / name if run and keeps else None
         self._replies = read_replies([self._file] if self._file else [])
         self._lock = threading.Lock()
 

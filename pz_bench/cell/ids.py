@@ -23,6 +23,7 @@ from pz_agents.evaluation.trained import find_learner
 from pz_agents.models import change_folder, model_identity, read_own_template
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.protocol import API_REPLY_TOKENS
+from pz_agents.policy_records.play import read_play_record
 from pz_agents.prompting.conversation import NATIVE
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import complete_name, installed_agent
@@ -140,7 +141,8 @@ def _list_model_defaults(spec: Spec) -> dict[str, Any]:
         defaults["max_new_tokens"] = API_REPLY_TOKENS
         if spec.algorithm == "reflexion":
             defaults["reflection_tokens"] = API_REPLY_TOKENS
-    return {name: value for name, value in defaults.items() if name not in spec.agent_kwargs}
+    given = {**read_play_record(spec.model).agent_kwargs(), **spec.agent_kwargs} if defaults else {}
+    return {name: value for name, value in defaults.items() if given.get(name) is None}
 
 
 def map_arguments(spec: Spec, value: Any, change: Callable[[str], str]) -> Any:

@@ -133,7 +133,8 @@ MIGRATION_IMPORTERS = {
     "pz_envs.migrate": "pz_envs/alfworld/env.py pz_envs/datasets.py pz_envs/webshop/env.py",
     "pz_agents.migrate": """
         pz_agents/acting/warm_start/phase.py pz_agents/data/evaluation.py
-        pz_agents/planner/policy.py pz_agents/policy_records/runs.py
+        pz_agents/planner/policy.py pz_agents/policy_records/play.py
+        pz_agents/policy_records/runs.py
         pz_agents/priorzero/language.py pz_agents/priorzero/ppo/learner.py
         pz_agents/rollout/store.py pz_agents/sdk/stored_objects.py
         pz_agents/training/_run_files.py pz_agents/training/configure/presets.py

@@ -403,7 +403,7 @@ class Connection:
             hint = "A content filter seems to refuse this prompt"
         elif "/openai/deployments/" in self._url:
             hint = AZURE_ADVICE
-        elif status in (401, 403) and self._key_env is None:
+        elif kind == "no_access" and status in (401, 403) and self._key_env is None:
             hint = "No key was sent. Name the variable that has this server's key: ?key_env=NAME"
         elif status == 401:
             hint = f"Check the key in {self._key_env}, or name another variable: ?key_env=NAME"

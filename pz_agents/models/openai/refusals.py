@@ -102,7 +102,7 @@ _BROKEN_REPLY = re.compile(
 _STATUS = re.compile(r"\b(?:code|status|error|http)\W{0,4}[45]\d\d\b", re.IGNORECASE)
 """An HTTP status inside a refusal, as gateways repeat it. It is no limit."""
 _OF_BOUND = re.compile(
-    r"[<>≤]|\b(?:most|maximum|max|than|range|between|exceed\w*|limit\w*|up to|allow\w*)\b", re.I
+    r"[<>≤\[]|\b(?:most|maximum|max|than|range|between|exceed\w*|limit\w*|up to|allow\w*)\b", re.I
 )
 _ECHOES = ("input", "body", "request")
 _SPAN = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|d|h|m|s)", re.IGNORECASE)
@@ -292,6 +292,8 @@ def classify(status: int, refusal: Refusal) -> Kind:
     """
     if _BROKEN_REPLY.search(refusal.text):
         return "broken_reply"
+    if "budget_exceeded" in refusal.text and not _asks_to_wait(refusal):  # LiteLLM's
+        return "no_access"
     if status == 429:
         if is_over_quota(refusal):
             return "too_long"

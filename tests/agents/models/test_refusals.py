@@ -6,10 +6,13 @@ import pytest
 
 from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models.openai.context import Estimate
 from pz_agents.models.openai.cut_prompts import CutWatch
 from pz_agents.models.openai.refusals import Refusal, classify
 from pz_agents.models.openai.replies import read_usage
 from tests.support.strict_server import Refused, StrictServer, error
+
+UNKNOWN = Estimate(None).ids
 
 
 @pytest.fixture(autouse=True)
@@ -66,7 +69,7 @@ def test_a_passing_failure_changes_no_request(status, text):
             ask(model, turns=3)
         ask(model, turns=3)
     assert (caught.value.failure, caught.value.record["refusal"]) == ("no_reply", "passing")
-    assert (server.seen, model.max_context) == ([server.seen[0]] * 3, 32_768)
+    assert (server.seen, model.max_context) == ([server.seen[0]] * 3, UNKNOWN)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +87,7 @@ def test_persistent_status_500_adapts_one_request(text, is_refused):
         ask(model, turns=40)
         ask(model, turns=40)
     assert list(map(is_refused, server.seen)) == [True, True, False] * 2
-    assert model.max_context == 32_768
+    assert model.max_context == UNKNOWN
 
 
 @pytest.mark.parametrize("text", ["temperature, top_p or seed is wrong", "the input is too long"])
@@ -96,16 +99,16 @@ def test_a_change_that_does_not_help_is_not_kept(text, caplog):
             ask(model, turns=40)
         refusals.clear()
         ask(model, turns=40)
-    assert (server.seen[-1], model.max_context) == (server.seen[0], 32_768)
+    assert (server.seen[-1], model.max_context) == (server.seen[0], UNKNOWN)
     assert "left out" not in caplog.text
 
 
 @pytest.mark.parametrize(
     ("name", "listed", "context"),
     [
-        ("a/big:fast", ["a/small", "a/big"], 32_768),
+        ("a/big:fast", ["a/small", "a/big"], UNKNOWN),
         ("big", ["a/not-so-big", "a/big"], 2000),
-        ("big", ["a/big", "b/big"], 32_768),
+        ("big", ["a/big", "b/big"], UNKNOWN),
         ("big", ["a/big", "big"], 2000),
         ("alias", ["model.gguf"], 1000),
         ("last", [*"abcd", "last"], 5000),
@@ -120,7 +123,7 @@ def test_only_a_models_own_entry_tells_its_context(name, listed, context):
 def test_a_list_of_models_that_was_away_is_read_after_the_first_answer():
     with StrictServer(card={"max_model_len": 99_000}) as server:
         model, server.listing_status = load_model(server.spec), 503
-        assert model.max_context == 32_768
+        assert model.max_context == UNKNOWN
         server.listing_status = 200
         ask(model)
         assert model.max_context == 99_000
@@ -147,18 +150,9 @@ def test_a_timeout_is_repeated_once_unless_retries_are_given(option, tries):
 
 
 def test_a_servers_own_preamble_is_not_taken_for_a_dense_tokenizer():
-    with StrictServer(usage={"prompt_tokens": 1500}) as server:
+    with StrictServer(usage={"prompt_tokens": 1500}, card={"max_model_len": 32_768}) as server:
         ask(model := load_model(server.spec))
     assert 27_000 < model.max_context < 32_768 - 1400
-
-
-def test_a_guessed_context_is_named_before_it_costs_turns(caplog):
-    with StrictServer() as server:
-        model = load_model(server.spec)
-        model.fit_context(lambda: ask(model))
-        assert not caplog.text
-        model.fit_context(lambda: ask(model, tokens=30_000))
-    assert "does not tell its context" in caplog.text
 
 
 def respond(*messages, **fields):

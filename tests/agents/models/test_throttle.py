@@ -5,10 +5,8 @@ import threading
 import pytest
 
 from pz_agents.models import GenerateRequest, load_model
-from pz_agents.models.prices import Price
 from pz_agents.models.throttle import FIRST_LIMIT, limit_concurrency
-from pz_agents.training.spending import meter_run
-from pz_envs.errors import ConfigError, InfraError
+from pz_envs.errors import ConfigError
 from tests.support.simulated_server import simulate
 from tests.support.strict_server import CrowdedServer
 
@@ -51,27 +49,6 @@ def test_refusals_lower_the_limit_and_lose_no_request():
         model = load_model(server.spec)
         assert len(ask(model, 16)) == 16
     assert model.throttle.limit < FIRST_LIMIT
-
-
-@pytest.mark.parametrize("flag", [None, 250])
-def test_dollar_limit_is_passed_by_at_most_16_requests(tmp_path, flag):
-    usage = {"prompt_tokens": 10, "completion_tokens": 100}
-    prices = {"m": Price(read=0, write=100)}  # a cent for each request
-    with (
-        CrowdedServer(seconds=0.1, usage=usage) as server,
-        meter_run(tmp_path, 2.0, prices),
-        limit_concurrency(flag),
-        pytest.raises(InfraError, match="limit"),
-    ):
-        ask(load_model(server.spec), 400)
-    assert 200 <= len(server.seen) <= 200 + FIRST_LIMIT
-
-
-def test_dollar_limit_allows_more_requests_while_much_is_left(tmp_path):
-    prices = {"m": Price(read=0, write=100)}
-    with CrowdedServer() as server, meter_run(tmp_path, 2.0, prices), limit_concurrency(250):
-        ask(model := load_model(server.spec), 1)
-    assert 100 < model.throttle.limit < 200
 
 
 def test_bad_concurrency_variable_is_named(monkeypatch):

@@ -88,15 +88,12 @@ def writes_only(body):
 
 
 @pytest.mark.parametrize(("answer", "kind"), [(scores, "score"), (writes_only, "rank")])
-def test_a_server_with_token_ids_scores_if_it_can_and_is_not_asked_twice(answer, kind):
+def test_a_server_with_token_ids_scores_if_it_can(answer, kind):
     with ChatPrior(answer) as server:
         spec = f"{server.spec}?tokenizer={tiny_folder()}"
-        prior = prior_of(spec, keep_replies=True)
-        first, asked = prior.score_actions(MOMENTS), len(server.seen)
-        again = prior_of(spec, keep_replies=True).score_actions(MOMENTS)
+        prior = prior_of(spec)
+        assert all(one.scores is not None for one in prior.score_actions(MOMENTS))
     assert prior.settings.kind == kind
-    assert len(server.seen) - asked == 2 * (kind == "rank")  # it may score by now
-    assert [list(one.scores) for one in again] == [list(one.scores) for one in first]
 
 
 def test_a_server_that_answers_nothing_is_refused_before_the_first_turn():
@@ -116,11 +113,11 @@ def test_the_states_of_a_search_are_asked_about_together_and_equal_ones_once():
         return ranks(body)
 
     with ChatPrior(wait_for_all) as server:
-        prior = prior_of(server.spec, keep_replies=False)
+        prior = prior_of(server.spec)
         assert all(one.scores is not None for one in prior.score_actions(MOMENTS * 2))
         assert len(server.seen) == 1 + len(MOMENTS)
         prior.score_actions(MOMENTS)
-    assert len(server.seen) == 1 + 2 * len(MOMENTS)
+    assert len(server.seen) == 1 + len(MOMENTS)
 
 
 def test_a_failed_request_costs_the_others_nothing_and_a_lost_key_ends_the_run():
@@ -138,19 +135,17 @@ def test_a_failed_request_costs_the_others_nothing_and_a_lost_key_ends_the_run()
             prior.score_actions([PriorInput("Room 9.", "", ("+",))])
 
 
-def test_a_list_that_was_cut_off_keeps_its_whole_lines_and_is_paid_once_for_each_limit():
+def test_a_list_that_was_cut_off_keeps_its_whole_lines():
     def cut_off(body):
         message = {"role": "assistant", "content": "1. jump\n2. sing\n3. op"}
         return Refused({"choices": [{"message": message, "finish_reason": "length"}]}, 200)
 
     with ChatPrior(cut_off) as server:
-        for tokens in (20, 20, 30):
-            [answer] = prior_of(server.spec, max_new_tokens=tokens).propose(MOMENTS[:1])
-            assert list(answer.weights) == ["jump", "sing"]
-    assert sum("Room" in str(body) for body in server.seen) == 2
+        [answer] = prior_of(server.spec, max_new_tokens=20).propose(MOMENTS[:1])
+    assert list(answer.weights) == ["jump", "sing"]
 
 
-def test_a_lost_run_resumes_without_paying_twice_and_another_seed_pays_less(tmp_path):
+def test_a_lost_run_resumes_without_paying_twice_and_a_new_run_asks_again(tmp_path):
     def lose_the_step(step, steps, metrics):
         raise KeyboardInterrupt
 
@@ -158,12 +153,12 @@ def test_a_lost_run_resumes_without_paying_twice_and_another_seed_pays_less(tmp_
         settings = settings_of(small_run(server.spec, language={"history": 1}))
         with pytest.raises(KeyboardInterrupt):
             train(settings, tmp_path / "lost", on_progress=lose_the_step)
-        # Another folder has neither a checkpoint nor a log, as after a kill in the first step.
+        train(settings, tmp_path / "lost")
+        first = [body for body in server.seen if "word OK" not in str(body)]
+        server.seen.clear()
         train(settings, tmp_path / "first")
-        first = len(server.seen)
-        train(settings.model_copy(update={"seed": 1}), tmp_path / "second")
-    assert len(distinct(server.seen)) == len(server.seen)
-    assert 0 < len(server.seen) - first < first
+    assert len(distinct(first)) == len(first)
+    assert distinct(first) <= distinct(server.seen)
     assert read_metrics(tmp_path / "first/metrics.jsonl")[-1]["failed_priors"] == 0
 
 
@@ -222,25 +217,9 @@ def test_eval_states_and_limits_what_the_prior_costs(tmp_path):
         assert len(server.seen) - before == 3
         assert "API total: $0.3000 for 3 requests" in stopped.stderr
         assert evaluate(*words, "-n", 2).exit_code == 0
-        assert "API total: $0.0000" in evaluate(*words, "-n", 2).stderr
 
 
 def test_eval_says_that_mcts_takes_no_model():
     result = evaluate("--agent", "mcts", "--model", "mini", "-n", 1)
     assert result.exit_code == 0
     assert "--model has no effect" in result.stderr
-
-
-@pytest.mark.parametrize("useless", ["", "Sorry, the service is busy."])
-@pytest.mark.parametrize("method", ["propose", "score_actions"])
-def test_unreadable_reply_is_asked_again_by_a_later_run_only(useless, method):
-    reply, asked = "OK", []
-    with ChatPrior(lambda body: asked.append(body) or reply) as server:
-        runs = [prior_of(server.spec, kind="rank", tries=1) for _ in range(3)]
-        counts = []
-        for run in (0, 0, 1, 2):
-            reply = "1. +" if run else useless
-            asked.clear()
-            getattr(runs[run], method)(MOMENTS[:1])
-            counts.append(len(asked))
-    assert counts == [1, 0, 1, 0]

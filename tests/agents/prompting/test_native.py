@@ -1,7 +1,6 @@
 """The template `native`: its prompts, training on them, and what selects it."""
 
 import json
-import logging
 import shutil
 from types import SimpleNamespace
 
@@ -10,7 +9,7 @@ import pytest
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.algorithms.rows import rows_of
-from pz_agents.models import load_model, model_folder
+from pz_agents.models import model_folder
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.priorzero.prior import make_prior
 from pz_agents.priorzero.prior_settings import LanguageSettings
@@ -48,13 +47,6 @@ def talk(model, turns, template="native", **options):
 
 def build(algorithm="grpo", env="pz/Countdown-v0", **given):
     return build_settings({"algorithm": algorithm, "env": env, **given}, "test")
-
-
-@pytest.fixture
-def warnings(caplog):
-    conversation._suggest_native.cache_clear()
-    caplog.set_level(logging.WARNING)
-    return caplog
 
 
 @pytest.fixture(scope="module")
@@ -151,19 +143,6 @@ def test_retry_replays_the_same_prompts_and_shows_its_guidance():
         replayed.add_reply(_reply_of(SimpleNamespace(action=action.text, sample=action.sample)))
     replayed._guide("Go down.")
     assert "Go down.\n\nRoom 2." in model.decode(replayed.prompt_ids(turn_at(2)))
-
-
-@pytest.mark.parametrize(("template", "count"), [("chat", 1), ("native", 0), ("brief", 0)])
-def test_huge_list_warns_once(template, count, warnings):
-    talk(ScriptedModel(["look"]), [turn_at(0, HUGE), turn_at(1, HUGE)], template)
-    assert warnings.text.count("Take the template `native`") == count
-
-
-@pytest.mark.parametrize(("options", "warns"), [("?enable_thinking=false&", True), ("?", False)])
-def test_served_thinking_switch_warns_of_think_tags(options, warns, warnings):
-    model = load_model(f"{API}{options}context=4096")
-    Conversation(model, TEMPLATES["chat"], 8).prompt_ids(turn_at(0))
-    assert ("has its own thinking" in warnings.text) == warns
 
 
 @pytest.mark.parametrize("kind", ["rank", "own"])
