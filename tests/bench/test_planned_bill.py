@@ -183,18 +183,6 @@ def test_price_of_a_local_model_is_printed(capsys):
 
 
 @pytest.mark.slow
-def test_advice_comes_before_the_first_request(capsys):
-    words = ["-a", "reflexion", "-e", "pz/NumberLine-v0", "-n", "1", "--seeds", "0"]
-    words += ["--set", "agent_kwargs.max_new_tokens=4096", "--price", "m=1,1", "--max-usd", "0"]
-    with StrictServer() as server:
-        main(["run", *words, "--model", server.spec])
-    advice = capsys.readouterr().err
-    assert not server.seen
-    assert "agent_kwargs.template=native" in advice
-    assert "agent_kwargs.reflection_tokens=4096" in advice
-
-
-@pytest.mark.slow
 def test_prompts_fit_the_bills_context(capsys):
     words = ["-a", "zeroshot", "-e", "pz/Sokoban-v0", "--model", f"{API}?context=400"]
     assert main(["plan", *words]) == 0

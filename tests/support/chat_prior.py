@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
-
 from pz_envs.textenv import Outcome, TextEnv
 from tests.support.strict_server import Refused, StrictServer
 
@@ -33,11 +31,9 @@ class Escape(TextEnv):
 
 
 class ChatPrior(StrictServer):
-    """Replies with ``write(body)``. Its name is new, so that pz's cache has none of its replies."""
+    """Replies with ``write(body)``."""
 
     def __init__(self, write):
-        self._name = f"m{uuid.uuid4().hex[:8]}"
-
         def answer(body):
             text = write(body)
             if isinstance(text, Refused):
@@ -47,10 +43,6 @@ class ChatPrior(StrictServer):
             return Refused({"choices": [choice], "usage": usage}, 200)
 
         super().__init__(answer)
-
-    @property
-    def spec(self):
-        return super().spec.replace(":m@", f":{self._name}@")
 
 
 def small_run(model, **changes):

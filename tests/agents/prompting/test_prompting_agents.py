@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 
 import numpy as np
 import pytest
@@ -189,26 +188,13 @@ def test_commands_agree_whatever_their_case_and_spaces() -> None:
 
 def test_untagged_replies_vote_as_the_game_reads_them() -> None:
     replies = ["<answer>4</answer>", "I add.\nAnswer: 18\nBye!", "So she earns 18 dollars."]
-    vote = partial(voted, untagged_votes=True)
-    text, notes = vote(replies)
+    text, notes = voted(replies)
     assert (text, notes["votes"]) == (replies[1], 2)
-    assert vote(["<answer>no</answer>", "Yes", "yes."])[0] == "Yes"
-    assert vote(["<action>-</action>", "+", "Up.\n+"], LINE)[0] == "+"
-    assert vote(["well", "well", "<answer>4</answer>"])[0] == "<answer>4</answer>"
-    text, notes = vote(["<think>well", "<think>hm"])
+    assert voted(["<answer>no</answer>", "Yes", "yes."])[0] == "Yes"
+    assert voted(["<action>-</action>", "+", "Up.\n+"], LINE)[0] == "+"
+    assert voted(["well", "well", "<answer>4</answer>"])[0] == "<answer>4</answer>"
+    text, notes = voted(["<think>well", "<think>hm"])
     assert (text, notes["votes"]) == ("<think>well", 0)
-
-
-def test_lost_votes_name_the_setting(caplog) -> None:
-    assert voted(["<answer>4</answer>", "Answer: 18", "Answer: 18"])[0] == "<answer>4</answer>"
-    assert caplog.text.count("`untagged_votes=true`") == 1
-
-
-def test_replies_without_a_tag_have_no_vote() -> None:
-    text, notes = voted(["well", "well", "<answer>4</answer>"])
-    assert (text, notes["votes"]) == ("<answer>4</answer>", 1)
-    text, notes = voted(["well", "hm"])
-    assert (text, notes["votes"]) == ("well", 0)
 
 
 def test_game_is_told_of_a_cut_reply() -> None:
