@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pz_agents.models.metering import Meter, Spending
 from pz_agents.models.prices import KnownModel, Price
+from pz_agents.models.protocol import Usage
 from pz_agents.models.records import Record
 from pz_agents.models.reservations import Amount
 
@@ -19,9 +20,19 @@ class Billing:
     def __init__(self, known: KnownModel) -> None:
         self._known = known
         self._markup: float | None = None  # the highest ratio of a request's cost to its price
+        self._excess = Usage(0, 0)
 
-    def find_worst(self, meter: Meter, prompt_tokens: int, sampled_tokens: int) -> Amount:
-        """Return the most that a request with at most so many tokens may take."""
+    def note_excess(self, bound: Usage, spending: Spending) -> None:
+        """Learn of tokens beyond a request's ``bound``, such as those of a server's own text."""
+        self._excess = Usage(
+            max(self._excess.prompt_tokens, spending.prompt_tokens - bound.prompt_tokens),
+            max(self._excess.sampled_tokens, spending.sampled_tokens - bound.sampled_tokens),
+        )
+
+    def find_worst(self, meter: Meter, bound: Usage) -> Amount:
+        """Return the most that a request may take whose tokens stay within ``bound``."""
+        prompt_tokens = bound.prompt_tokens + self._excess.prompt_tokens
+        sampled_tokens = bound.sampled_tokens + self._excess.sampled_tokens
         price = self._find_rates(meter, prompt_tokens)
         markup = self._markup
         if markup is None:

@@ -18,6 +18,7 @@ leaderboard:
     - pz trains on the goals from number 1,500 on, so on no test goal. verl-agent's workers each
       shuffle the goals before they split them, so it trains on some goals that it tests.
     - The shop is pz's implementation, with its own search index and draws of prices.
+    - The reward finds a title's nouns with a word list. The original uses spaCy.
     - The loss is the mean over all tokens of an update. verl-agent averages each micro-batch first, so
       its loss depends on the number of GPUs.
     - verl-agent pads a step with copies of random turns, and deals the turns to its GPUs by length

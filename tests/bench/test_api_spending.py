@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from pz_agents.models.metering import Spending
 from pz_agents.rollout.request_log import requests_in
 from pz_bench import store
 from pz_bench.cli import main
@@ -74,7 +75,7 @@ def test_a_cell_opens_as_many_requests_as_its_concurrency(run):
 
 
 @pytest.mark.parametrize(
-    ("text", "counts"), [("[7, 3]", (7, 3, 0, 0, 0, 0)), ("", None), ('["7"]', None), ("{}", None)]
+    ("text", "counts"), [("[7, 3]", Spending(7, 3)), ("", None), ('["7"]', None), ("{}", None)]
 )
 def test_the_spending_of_format_4_is_read_and_a_broken_file_is_not(tmp_path, text, counts):
     (tmp_path / SPENDING).write_text(text)

@@ -132,6 +132,7 @@ def test_reply_limit_is_not_in_the_range(capsys):
 
 def test_prompts_are_not_capped_at_max_tokens(capsys):
     words = ["-a", "zeroshot", "-e", "pz/Sokoban-v0", "-n", "1", "--model", API]
+    words += ["--set", "agent_kwargs.template=chat"]
     assert plan(capsys, *words, "--set", "max_turns=300")["tokens"] > 150_000
 
 

@@ -53,6 +53,7 @@ from pz_agents.models.openai.replies import (
 )
 from pz_agents.models.openai.responses import read_token_limit
 from pz_agents.models.prices import find_known_model
+from pz_agents.models.protocol import Usage
 from pz_agents.models.records import Record
 from pz_agents.models.throttle import OVERLOADED, Throttle, Ticket
 from pz_envs.errors import require
@@ -281,13 +282,10 @@ class Connection:
         self, route: str, body: Mapping[str, Any], meter: Meter, record: Record, tries: _Tries
     ) -> tuple[Any, int, Refusal | None]:
         """Send ``body`` once; return the answer, its status, and the refusal that it stands for."""
-        size = len(json.dumps(body, ensure_ascii=False).encode("utf-8", "replace"))
-        choices = body["n"] if isinstance(body.get("n"), int) else 1
-        sampled = choices * (read_token_limit(body) or _LONGEST_REPLY)
+        bound = _bound_tokens(body)
         with (
             self._throttle.request() as ticket,
-            # A token has at least one byte.
-            meter.admit(lambda: self._billing.find_worst(meter, size, sampled)),
+            meter.admit(lambda: self._billing.find_worst(meter, bound)),
         ):
             ticket.sent = time.monotonic()
             answer, status, refusal = self._post(route, body, meter, record, tries, ticket)
@@ -348,6 +346,7 @@ class Connection:
             raise ModelError(f"{self._url} answered what cannot be read: {error}") from error
         usage, failure = read_usage(answer), _failure_in(answer)
         billed = usage if failure else self._complete_usage(answer, record.sent_tokens)
+        self._billing.note_excess(_bound_tokens(body), billed)
         self._billing.bill(meter, record, billed, read_cost(answer))
         if failure:
             return None, *failure
@@ -424,6 +423,13 @@ class Connection:
         return (
             f"No connection to {url}, tried {count} times. Is the server up? Try: curl {url}/models"
         )
+
+
+def _bound_tokens(body: Mapping[str, Any]) -> Usage:
+    """Return the most tokens of a request and of its replies. A token has at least one byte."""
+    size = len(json.dumps(body, ensure_ascii=False).encode("utf-8", "replace"))
+    choices = body["n"] if isinstance(body.get("n"), int) else 1
+    return Usage(size, choices * (read_token_limit(body) or _LONGEST_REPLY))
 
 
 def _write_broken_reply(route: str) -> dict[str, Any]:

@@ -261,7 +261,7 @@ def test_what_is_all_thought_is_a_format_error() -> None:
 
 def test_react_asks_for_both_lines_and_keeps_its_thoughts_in_view() -> None:
     model = Noted(["Thought: to the right.\nAction: stay"], template="chat")
-    play(ReAct(model), LINE, turns=3)
+    play(ReAct(model, template="chat"), LINE, turns=3)
     (role, system), *turns = model.prompt(2)
     assert role == "system"
     assert "Thought: what the last observation tells you" in system

@@ -134,6 +134,7 @@ def test_an_agent_writes_a_refused_prompt_again(name, fault):
         "{{ opening }}{% for past in history %}{{ past.observation }}{% endfor %}{{ observation }}"
     )
     kwargs = {"prompt": {"conversation": False, "user": user}} if name == "templated" else {}
+    kwargs = kwargs or {"template": "chat", "max_new_tokens": 512}
     with UnreliableServer({fault}) as server:
         agent = load_agent(name, model=load_model(server.spec), kwargs=kwargs)
         played = play(agent, count=3, turns=9)

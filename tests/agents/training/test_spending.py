@@ -56,8 +56,9 @@ def test_requests_open_at_the_limit_are_billed(tmp_path):
     def delay_the_first(body):
         time.sleep(2 if body["seed"] == 0 else 0)
 
-    with StrictServer(delay_the_first, usage=USAGE) as api, ThreadPoolExecutor() as pool:
-        with meter_run(tmp_path, 0.01, CENT):
+    usage = {"prompt_tokens": 100_000, "completion_tokens": 4}  # far above the request's bytes
+    with StrictServer(delay_the_first, usage=usage) as api, ThreadPoolExecutor() as pool:
+        with meter_run(tmp_path, 1.0, CENT):
             model = load_model(api.spec)
             pool.submit(ask, model, 0)
             while not api.seen:
