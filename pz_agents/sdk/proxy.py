@@ -182,7 +182,7 @@ def _check_models(models: object) -> dict[str, str]:
         return {str(name): spec for name, spec in models.items()}
     raise WrongAgentError(
         f"models={models!r:.200} must map each name that the program asks for to a model, e.g. "
-        """models={"gpt-4.1": "openai:gpt-4.1@https://api.openai.com/v1"}"""
+        """models={"judge": "openai:gpt-6-luna"}"""
     )
 
 
