@@ -72,15 +72,15 @@ summaries:
         [More results](docs/results.md#learning-from-rewards-alone), without any imitation of an expert:
 
         - In ALFWorld's unseen rooms, a linear policy that chooses among the listed commands learns from rewards to win {warm start alone @ ALFWorld unseen} %. With goals that people wrote, it wins {warm start alone @ ALFWorld, human goals} %.
-          PriorZero can train such a policy as its prior, in a game that no bundled model knows.
+          pz's planner trains such a policy as its prior.
         - In the same rooms, SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % after distillation from such a policy, and {SmolLM2 untaught @ ALFWorld unseen} % before.
-        - In Sokoban with one box, PriorZero wins {priorzero @ Sokoban 6×6} % by searching in a learned model of the game's text. An unguided search in that model wins {blind, 256 @ Sokoban 6×6} %, and play without search {no search @ Sokoban 6×6} %.
+        - In Sokoban with one box, the planner wins {planner @ Sokoban 6×6} % by searching in a learned model of the game's text. An unguided search in that model wins {blind, 256 @ Sokoban 6×6} %, and play without search {no search @ Sokoban 6×6} %.
       zh: |
         [更多结果](docs/results.md#learning-from-rewards-alone)，均不模仿任何专家：
 
-        - 在 ALFWorld 未见过的房间里，从列出的命令中选择的线性策略只靠奖励学习，胜率为 {warm start alone @ ALFWorld unseen} %；目标由人撰写时为 {warm start alone @ ALFWorld, human goals} %。在内置模型都没学过的游戏中，PriorZero 可以训练这样的策略作为先验。
+        - 在 ALFWorld 未见过的房间里，从列出的命令中选择的线性策略只靠奖励学习，胜率为 {warm start alone @ ALFWorld unseen} %；目标由人撰写时为 {warm start alone @ ALFWorld, human goals} %。pz 的 planner 会训练这样的策略作为先验。
         - 在同样的房间里，SmolLM2-135M 从这种策略蒸馏后胜率为 {SmolLM2 taught @ ALFWorld unseen} %，蒸馏前为 {SmolLM2 untaught @ ALFWorld unseen} %。
-        - 在单箱 Sokoban 中，PriorZero 在学到的游戏文本模型中搜索时胜率为 {priorzero @ Sokoban 6×6} %；在该模型中做无引导的搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
+        - 在单箱 Sokoban 中，planner 在学到的游戏文本模型中搜索时胜率为 {planner @ Sokoban 6×6} %；在该模型中做无引导的搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
   - suite: real-math
     text:
       en: |
@@ -92,12 +92,12 @@ summaries:
     page: docs/results.md
     text:
       en: |
-        **[The warm start](docs/algorithms/warm-start.md)** is pz's addition to PriorZero. Designed on ALFWorld, it learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
+        **[The warm start](docs/algorithms/warm-start.md)** is the planner's linear prior. Designed on ALFWorld, it learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
         templated goals, listed commands and 50 turns. With human goals it wins {warm start alone @ ALFWorld, human goals} %.
 
         **A pretrained model.** Taught by a linear policy [with hindsight labels](docs/algorithms/warm-start.md#lessons), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % with templated goals and no list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
 
-        **Search.** Planning in pz's text world model wins {priorzero @ Sokoban 6×6} % of new one-box 6×6 rooms in Sokoban, where it was tuned. The same run
+        **Search.** Planning in pz's text world model wins {planner @ Sokoban 6×6} % of new one-box 6×6 rooms in Sokoban, where it was tuned. The same run
         wins {blind, 256 @ Sokoban 6×6} % with a longer blind search, and {no search @ Sokoban 6×6} % with none. UniZero's latent model wins {latent model @ Sokoban 6×6} %.
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
@@ -109,23 +109,23 @@ summaries:
 #   Without `row`, the question is about the whole table, and has no figure.
 questions:
   - suite: from-rewards
-    question: Does PriorZero learn without demonstrations?
+    question: Does the planner learn without demonstrations?
     game: ALFWorld's unseen games
-    row: priorzero
+    row: planner
     column: ALFWorld unseen
     not_controls: [no search, "SmolLM2's teacher", "SmolLM2's run"]
     answer: Yes. Its warm start earns the whole score.
   - suite: from-rewards
-    question: Can PriorZero teach SmolLM2-135M without demonstrations?
+    question: Can the planner teach SmolLM2-135M without demonstrations?
     game: ALFWorld's unseen games
     row: SmolLM2 taught
     column: ALFWorld unseen
     not_controls: [no search, warm start alone, "SmolLM2's run"]
     answer: Yes, in about half a CPU-hour. It writes its own commands, and won no game before. It stays far below its teacher.
   - suite: models
-    question: Does PriorZero keep what SmolLM2-135M knows?
+    question: Does the planner keep what SmolLM2-135M knows?
     game: Crates, with new words
-    row: priorzero · 135M
+    row: planner · 135M
     column: Crates
     not_controls: [taught model · 135M, taught model · 360M, teacher · 360M]
     answer: Yes. The run chooses its taught model as its agent. The game was written for pz.
@@ -135,7 +135,7 @@ questions:
     row: grpo · 135M
     column: Crates
     not_controls: [taught model · 135M, taught model · 360M, teacher · 360M]
-    answer: Yes, about as well as PriorZero. It needs settings that keep it exploring.
+    answer: Yes, about as well as the planner. It needs settings that keep it exploring.
   - suite: from-rewards
     question: Does MCTS earn points?
     game: Sokoban in new rooms

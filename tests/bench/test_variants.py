@@ -88,8 +88,9 @@ def test_row_of_several_variants_names_each_at_its_score(trained):
 
 
 def test_label_does_not_hide_that_the_planner_ran(trained):
-    cell = trained(LINE, WARM_START | {"search": "model"}, row_label="priorzero")
-    assert list_notes(report.build([cell], "s"))[LINE][0] == "planner"
+    cell = trained(LINE, WARM_START | {"search": "model"}, row_label="priorzero · 135M")
+    rows = dict(label_rows([cell]))
+    assert list(rows) == find_rows(rows, "priorzero · 135M") == ["planner · 135M"]
 
 
 def test_score_counts_the_seeds_that_do_not_search(trained):

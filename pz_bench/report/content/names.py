@@ -235,10 +235,12 @@ def label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]
 def _label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
     """Return the rows that the matrix labels, then the others; no two have the same label."""
     given, choosing = group_cells(cells, _given_label), choosing_environments(cells)
-    named = _name_rows(given.pop("", []), choosing, Variants(cells))
+    variants = Variants(cells)
+    named = _name_rows(given.pop("", []), choosing, variants)
     labelled = {}
     for label, row in given.items():
-        marked = label if "[choose" in label else label + _choose_mark(row, choosing)
+        marked = variants.correct_label(label, row)
+        marked += "" if "[choose" in label else _choose_mark(row, choosing)
         labelled[label if marked in given else marked] = row
     others = [(f"{name} (no label)" if name in labelled else name, row) for name, row in named]
     return [*labelled.items(), *others]

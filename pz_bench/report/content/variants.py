@@ -27,6 +27,12 @@ class Variants:
         names = {self._describe(cell).name for cell in cells if cell.identity}
         return names.pop() if len(names) == 1 else ""
 
+    def correct_label(self, label: str, cells: Sequence[CellResult]) -> str:
+        """Return a matrix's label; if it begins with another method than ran, with that one."""
+        first, space, rest = label.partition(" ")
+        method = self.name(cells).partition(" ")[0]
+        return method + space + rest if method and first == cells[0].spec.algorithm else label
+
     def note_no_search(self, cells: Sequence[CellResult]) -> str:
         """Return what a score says if the agents of these seeds do not search; else nothing."""
         count = sum(self._describe(cell).searches is False for cell in cells)
