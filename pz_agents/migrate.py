@@ -145,6 +145,10 @@ def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str,
         _rename_ppo_settings(values)
     if isinstance(values.get("options"), dict):
         values["options"] = _upgrade_options(str(algorithm), values["options"], version)
+    # Every file of a folder that was not plainly held out was trained on, and a column `split`
+    # was ignored. Under today's rule, rows that were trained on would be held out.
+    if isinstance(values.get("datasets"), list):
+        values["datasets"] = [{"strict_splits": False, **entry} for entry in values["datasets"]]
     if version <= 2 and isinstance(values.get("datasets"), list):
         # A question was shown without its row's passage and options. A row's split follows from
         # its prompt, so with them most held-out rows would be rows that were trained on.

@@ -6,6 +6,8 @@ import pytest
 from stored_samples import store_config
 
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.data.evaluation import find_stored_reading
+from pz_agents.migrate import upgrade_settings
 from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_envs import make_env
@@ -54,6 +56,18 @@ def test_without_joined_columns_the_split_is_that_of_707f390(tmp_path):
     asked = (env.reset(seed=0, options={"index": n})[0] for n in env.task_range)
     held_out = [int(text.split()[-1]) for text in asked]
     assert held_out == [4, 6, 7, 15, 21, 27, 28, 32, 40, 41, 42, 48]
+
+
+def test_stored_run_keeps_its_held_out_rows_despite_a_column_split(tmp_path):
+    path = tmp_path / "rows.jsonl"
+    rows = (
+        {"question": f"What is {n}?", "answer": n, "split": ("test", "train")[n % 2]}
+        for n in range(30)
+    )
+    path.write_text("\n".join(map(json.dumps, rows)))
+    run = upgrade_settings({"algorithm": "grpo", "datasets": [{"path": str(path)}]}, 12)
+    env = make_env(QUESTIONS_ENV, path=str(path), **find_stored_reading(run, str(path), {}))
+    assert sorted(env.unwrapped.row(seed)["answer"] for seed in env.task_range) == [2, 3, 10]
 
 
 @pytest.mark.parametrize(("version", "joins"), [(2, False), (3, True)])
