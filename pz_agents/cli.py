@@ -44,9 +44,8 @@ if TYPE_CHECKING:
 app = typer.Typer(
     cls=WarningGroup,
     help="Train and evaluate agents in text environments: PriorZero, PriorZero with PPO, UniZero, "
-    "GRPO, OPMD, RAFT and R3L. Begin with the preset `recommended`.",
-    epilog="\b\nExample:\n"
-    "  pz-agents train --algorithm priorzero --preset recommended --env pz/ALFWorld-v0",
+    "GRPO, OPMD, RAFT and R3L.",
+    epilog="\b\nExample:\n  pz-agents train --algorithm priorzero --env pz/ALFWorld-v0",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -55,7 +54,7 @@ app = typer.Typer(
 
 _ALGORITHM_HELP = (
     "The method: priorzero, priorzero-ppo, unizero, grpo, opmd, raft, r3l, another of "
-    "`pz-agents agents`, or your own: ./mine.py:MINE."
+    "`pz-agents agents`, or your own: ./mine.py:MINE. [default: pz's best for the game]"
 )
 
 Assignments = Annotated[
@@ -143,8 +142,9 @@ def _options(
     context_settings={"allow_extra_args": True, "ignore_unknown_options": True},
     **_help(
         "Train a model, or resume a run.",
-        "train --algorithm priorzero --preset recommended --env pz/ALFWorld-v0",
-        "train --algorithm grpo --preset recommended --env pz/Math-v0 --out runs/math",
+        "train --env pz/Sokoban-v0",
+        "train --algorithm priorzero --env pz/ALFWorld-v0",
+        "train --algorithm grpo --env pz/Math-v0 --out runs/math",
         "train --out runs/math --steps 100",
         "train --algorithm learn --agent ./memo.py --env pz/Vault-v0 --out runs/memo",
         "train --algorithm sft --data chats.jsonl --model tiny --epochs 1 --out runs/sft",
@@ -182,7 +182,7 @@ def train(
     seed: Annotated[int | None, typer.Option(help="Decides tasks and sampling.", min=0)] = None,
     preset: Annotated[
         str | None,
-        typer.Option(help="Presets to begin with, e.g. recommended or quick,gpu; or none."),
+        typer.Option(help="Named settings, e.g. quick,gpu. With none, pz chooses nothing."),
     ] = None,
     data: Annotated[
         list[str],
@@ -225,8 +225,8 @@ def train(
 ) -> None:
     """Train a model; the same command resumes a run that was cut short.
 
-    Begin with --preset recommended. Settings come from presets, then --config, then the other
-    options, then --set; the last wins.
+    Settings come from presets, then --config, then the other options, then --set; the last wins.
+    pz chooses the rest for the game, the model and the machine: --why says how.
     """
     from pz_agents.runtime.deadline import start_clock
 
@@ -237,8 +237,8 @@ def train(
     from pz_agents.commands.train_options import choose_settings, explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
-    from pz_agents.training.configure.gpu_fit import remove_layout
-    from pz_agents.training.configure.remarks import explain_settings
+    from pz_agents.settings.layouts import remove_layout
+    from pz_agents.settings.report import explain_settings
     from pz_envs._file_journal import record_files
     from pz_envs.errors import ConfigError
 
@@ -289,7 +289,7 @@ def _start_line(settings: RunSettings, folder: Path) -> str:
     """Return what is about to be trained, and where."""
     from pz_agents.algorithms import short_name
     from pz_agents.methods import method_name
-    from pz_agents.training.configure.remarks import describe_language_model, name_presets
+    from pz_agents.settings.report import describe_language_model, name_presets
 
     model, presets = describe_language_model(settings), name_presets(settings, folder)
     further = (getattr(share, "env", share) for share in getattr(settings, "envs", ()))
@@ -403,7 +403,7 @@ def plan(
     from pz_agents.learner import memory
     from pz_agents.learner.workload import find_workload
     from pz_agents.llm_rl.default_engine import add_default_engine
-    from pz_agents.training.configure.ignored import list_ignored
+    from pz_agents.settings.ignored import list_ignored
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
@@ -480,9 +480,9 @@ def tune(
     --config and --set say what all trials share.
     """
     from pz_agents.commands.train_options import parse_assignments
+    from pz_agents.config import merge_settings
     from pz_agents.runtime import ray_runtime
-    from pz_agents.training.configure.presets import merge_settings, names_computed, read_config
-    from pz_agents.training.configure.sources import resolve
+    from pz_agents.settings.given import read_config
     from pz_agents.tune import TABLE, parse_draw, table
     from pz_agents.tune import tune as run_search
 
@@ -492,7 +492,7 @@ def tune(
     given = merge_settings(file, flags)
     with interruptible():
         finished = run_search(
-            given if names_computed(given.get("preset")) else resolve(given),
+            given,
             dict(map(parse_draw, search)),
             out,
             trials=trials,

@@ -75,7 +75,7 @@ TRAINER_PLACES: Mapping[str, str] = {
 """Where each ``Trainer`` is."""
 
 TEXT_PRIORZERO = "priorzero-planner"
-"""The trainer of `priorzero` with `world_model=text`."""
+"""The trainer of `priorzero` with `world_model=text`, and of `planner` with any prior."""
 
 LATENT_METHODS: Mapping[str, str] = {
     "unizero": "pz_agents.unizero.method:UniZero",
@@ -111,11 +111,8 @@ def select_trainer(given: Mapping[str, Any], *, has_prior: bool = False) -> dict
     is_guided = has_prior or "model" in given or given.get("language") not in (None, "none")
     trainer = method.guided if is_guided or name == method.guided else None
     values = {**given, "algorithm": trainer or method.trainer}
-    language = given.get("language", {})
-    if name == "planner" and trainer and not has_prior and isinstance(language, Mapping):
-        values["language"] = {"kind": "auto", **language}
     if method.presets:
-        named = [preset for preset in _presets(given) if preset not in (method.presets[0], "none")]
+        named = [preset for preset in _presets(given) if preset != method.presets[0]]
         values["preset"] = ",".join([method.presets[0], *named])
     return values
 
@@ -123,7 +120,7 @@ def select_trainer(given: Mapping[str, Any], *, has_prior: bool = False) -> dict
 def trainer_name(settings: Mapping[str, Any]) -> str:
     """Return the name of the trainer that has these settings: their `algorithm`, as a rule."""
     algorithm = str(settings.get("algorithm", ""))
-    is_text = algorithm == "priorzero" and settings.get("world_model") == "text"
+    is_text = algorithm in ("priorzero", "planner") and settings.get("world_model") == "text"
     return TEXT_PRIORZERO if is_text else algorithm
 
 

@@ -15,7 +15,7 @@ from typing import Any
 from pz_agents.errors import Failure
 
 _DELETED_SETTINGS: Mapping[str, tuple[str, ...]] = {
-    "": ("replay_keeps_group_size", "inherit_heads", "drop_needless_penalty"),
+    "": ("auto_chosen", "replay_keeps_group_size", "inherit_heads", "drop_needless_penalty"),
     "warm_start": ("clear_lead", "adaptive_stop", "random_play"),
     "tuning": ("seek_wins", "imitate_above_mean"),
     "exploring": ("prior_first",),
@@ -155,6 +155,8 @@ def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str,
         values["datasets"] = [{"join_columns": False, **entry} for entry in values["datasets"]]
     if version <= 6 and any(map(values.get, ("read_room", "frontier", "exploring"))):
         values.setdefault("old_rooms", True)
+    if not {"smoke", "debug"}.isdisjoint(str(values.get("preset")).split(",")):
+        values["smoke_run"] = True
     if algorithm in ("planner", "priorzero-planner"):
         values["tuning"] = {"drop_partial_credit": False, **values.get("tuning", {})}
     for name, switches in _DELETED_SETTINGS.items():
@@ -182,6 +184,14 @@ def upgrade_template(
     if is_unset and is_prompted and not is_bare and read_own_template() == "chat":
         return {**values, "template": "chat"}
     return dict(values)
+
+
+def upgrade_origins(saved: Mapping[str, str]) -> dict[str, str]:
+    """Return a run's ``origins.json``. Up to format 12, pz's own choices counted as presets."""
+    chosen = ("match ", "model ", "preset recommended", "preset auto", "preset standard")
+    if saved.get("preset") != "user":
+        chosen += ("preset cpu",)
+    return {name: "rule" if text.startswith(chosen) else text for name, text in saved.items()}
 
 
 def upgrade_module_name(module: str) -> str:

@@ -260,15 +260,13 @@ def trial_settings(base: Mapping[str, Any], drawn: Mapping[str, Any]) -> Any:
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
-    from pz_agents.training.configure.loading import build_settings
+    from pz_agents.settings import resolve
     from pz_agents.training.settings import TrainSettings, algorithm_options
 
     values: dict[str, Any] = json.loads(json.dumps(base))
     for key, value in drawn.items():
         set_nested(values, key, value)
-    if values.get("preset") == "":  # what is left of `none` once presets are filled in
-        values["preset"] = "none"
-    settings = build_settings(values, "tune")
+    settings = resolve(values, "tune")
     if isinstance(settings, TrainSettings):
         algorithm_options(settings)
     return settings

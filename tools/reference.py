@@ -16,6 +16,7 @@ import itertools
 import json
 import re
 import textwrap
+import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
@@ -25,19 +26,13 @@ import typer
 from pz_agents import cli as agents_cli
 from pz_agents.algorithms import ALGORITHMS, load_algorithm, load_trainer
 from pz_agents.config import Settings, old_names
+from pz_agents.config.origins import USER, Source, flatten_settings
 from pz_agents.methods import TRAINER_PLACES
 from pz_agents.models.openai import ServerSettings
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.pretraining._recipe import Recipe
-from pz_agents.training.configure.origins import flatten_settings
-from pz_agents.training.configure.presets import (
-    all_preset_names,
-    layers,
-    list_preset_sources,
-    split_names,
-)
-from pz_agents.training.configure.route import LATENT_SETTINGS, PLACEMENT_SETTINGS, TEXT_SETTINGS
-from pz_agents.training.settings import TrainSettings
+from pz_agents.settings.presets import read_table
+from pz_agents.training.settings import TrainSettings, parse_sources
 from pz_bench import cli as bench_cli
 from pz_bench.matrix import Matrix
 from pz_bench.protocol.schema import Protocol
@@ -151,13 +146,13 @@ def _table(rows: Iterator[tuple[str, str]], head: str = "Setting=default") -> st
 
 
 def _training_page(listed: Listed) -> list[str]:
-    plain = TrainSettings(env=_GAME, preset="standard").model_copy(update={"preset": ""})
+    plain = TrainSettings(env=_GAME, steps=200)
     return [
         "# Settings",
         "Give a setting with `--set NAME=VALUE`, in a `--config` file, or under `train:` in a "
-        "matrix. `N` is an index into a list. [Presets](presets.md) that match the "
-        "environment, the algorithm or the model change these defaults; `pz-agents train "
-        "--print-config --why` shows the result. An environment's arguments are on "
+        "matrix. `N` is an index into a list. pz chooses many of them for the "
+        "game, the model and the machine, in place of these defaults; `pz-agents train "
+        "--why` shows the result. An environment's arguments are on "
         "[their own page](environments.md). See also [algorithm options](algorithm-options.md) and "
         "[world-model settings](world-model-settings.md).",
         "## Training a language model",
@@ -190,30 +185,15 @@ def _world_model_page(listed: Listed) -> list[str]:
     parts = [
         "# World-model settings",
         "Each setting is described once, here or in [Settings](settings.md). The defaults are "
-        "those of `pz-agents train --algorithm NAME --env ID`; `--print-config --why` lists all of "
-        "them. `unizero` and `priorzero` then take the [preset](presets.md) `cpu`. With `--steps` "
-        "or another preset they do not, and have the paper's sizes.",
+        "those of `--preset none`, with the papers' sizes. Without it, pz chooses many of them for "
+        "the game and the model; `pz-agents train --why` lists the result.",
     ]
     for name in TRAINER_PLACES:
         kind = load_trainer(name).Settings
-        parts += [f"## {name}", _table(_rows(kind, listed, defaults=kind(env=_GAME)))]
-    return [*parts, *_route_section()]
-
-
-def _route_section() -> list[str]:
-    groups = {
-        "`latent`": sorted(LATENT_SETTINGS),
-        "`latent`, unless you name a model or give its default": sorted(PLACEMENT_SETTINGS),
-        "`text`": sorted(TEXT_SETTINGS),
-    }
-    rows = (f"| {model} | `{'`, `'.join(names)}` |" for model, names in groups.items())
-    return [
-        "## Settings that select a world model",
-        "Under `recommended`, giving one of these settings selects PriorZero's world model. The "
-        "first row that applies decides. A key of `search`, such as `search.simulations`, belongs "
-        "to the first row, and a kind, such as `search=mcts`, to the last.",
-        "\n".join(["| World model | Settings |", "|---|---|", *rows]),
-    ]
+        values = {**read_table(f"{name}/base"), "env": _GAME}
+        defaults = parse_sources(kind, [Source(USER, values)], name)
+        parts += [f"## {name}", _table(_rows(kind, listed, defaults=defaults))]
+    return parts
 
 
 def _spell_settings(values: Mapping[str, Any]) -> str:
@@ -225,26 +205,19 @@ def _spell_settings(values: Mapping[str, Any]) -> str:
 def _presets_page() -> list[str]:
     parts = [
         "# Presets",
-        "`--preset A,B` takes at most one preset of each layer. A later layer wins over an earlier "
-        "one, and your own settings win over all. For a language model, a layer of which none is "
-        "named takes the preset whose `match` fits the environment, the algorithm or the model; "
-        "`none` turns that off. "
-        "[`recommended`](../algorithms/training.md#the-preset-recommended) and `auto` are computed "
-        "for each run.",
-        "`with.NAME` applies where the run has the algorithm or the preset NAME, and `with_critic` "
-        "where it has a critic. `split` replaces its preset where ranks and engines get GPUs of "
-        "their own. `turns_by_env` is `max_turns` in these games.",
+        "A preset is a file of settings that comes with pz. `--preset A,B` lays B over A, and your "
+        "own settings over both. [pz chooses](../algorithms/training.md#what-pz-chooses) the rest, "
+        "unless `none` is among the names.",
+        "A method takes a preset from each of its groups that has one of that name. RL and SFT "
+        "have `rl` and their own group. `learn` has only its own, and the other methods `search` "
+        "and their own. `priorzero` and `priorzero-ppo` also have `unizero`, below their own.",
     ]
-    for trainer in ("", *TRAINER_PLACES):
-        lines = ["| Layer | Preset | Settings |", "|---|---|---|"]
-        if foundation := list_preset_sources((), trainer)[0].values:
-            lines.append(f"| | every run | {_spell_settings(foundation)} |")
-        for layer, presets in layers(trainer).items():
-            lines += [f"| {layer} | `{n}` | {_spell_settings(presets[n])} |" for n in presets]
-        for name in sorted(all_preset_names()):
-            if (names := split_names(name, trainer)) != [name]:
-                lines.append(f"| | `{name}` | the presets `{','.join(names)}` |")
-        parts += [f"## {trainer or 'Language models'}", "\n".join(lines)]
+    for folder in sorted((REFERENCE.parents[1] / "pz_agents/settings/presets").iterdir()):
+        lines = ["| Preset | Settings |", "|---|---|"]
+        for file in sorted(folder.glob("*.toml")):
+            values = tomllib.loads(file.read_text("utf-8"))
+            lines.append(f"| `{file.stem}` | {_spell_settings(values)} |")
+        parts += [f"## {folder.name}", "\n".join(lines)]
     return parts
 
 

@@ -41,13 +41,14 @@ TASKS = {"env": "pz/NumberLine-v0", "episodes_per_step": 4, "max_updates": 4}
 LEARNED = {"model": "mini", "kind": "learned"}
 OVERLAP = {"overlap": True, "phase": "parallel", "wm_llm_ratio": 0.5}
 PLANNER = {"env": "lamps:DarkLamps", "max_turns": 4, "width": 8, "layers": 1, "updates": 2}
+GUIDED = {"algorithm": "priorzero-planner", "preset": "none"}
 WARM = {"steps": 4, "episodes_per_step": 10, "warm_start": {"steps": 2}}
 RUNS: dict[str, dict[str, Any]] = {
-    "unizero": {**ZORK, "algorithm": "unizero", "preset": "cpu"},
-    "cpu": {**ZORK, "preset": "cpu"},
-    "exploring": {**ZORK, "preset": "exploring", "wm_llm_ratio": 0.5},
-    "adventure": {**ZORK, "preset": "adventure", "search": {"value_floor": 0.001}},
-    "frontier": {**ZORK, "preset": "frontier", "llm_every": 1},
+    "unizero": {**ZORK, "algorithm": "unizero", "preset": "none,cpu"},
+    "cpu": {**ZORK, "preset": "none,cpu"},
+    "exploring": {**ZORK, "preset": "none,exploring", "wm_llm_ratio": 0.5},
+    "adventure": {**ZORK, "preset": "none,adventure", "search": {"value_floor": 0.001}},
+    "frontier": {**ZORK, "preset": "none,frontier", "llm_every": 1},
     "tasks": {**TASKS, "preset": "tasks"},
     "reader": {**TASKS, "preset": "reader"},
     "paper": {
@@ -58,11 +59,11 @@ RUNS: dict[str, dict[str, Any]] = {
         "language": {"max_new_tokens": 6},
         "max_turns": 4,
     },
-    "proposals": {**ZORK, "preset": "exploring", "env_kwargs": {"admissible_commands": False}},
+    "proposals": {**ZORK, "preset": "none,exploring", "env_kwargs": {"admissible_commands": False}},
     "priorzero-ppo": {
         **ZORK,
         "algorithm": "priorzero-ppo",
-        "preset": "exploring",
+        "preset": "none,exploring",
         "wm_llm_ratio": 0.5,
         "sft_weight": 0.5,
         "rewards": {"search": 1.0},
@@ -70,21 +71,20 @@ RUNS: dict[str, dict[str, Any]] = {
     # Long enough for the advantage head to earn trust.
     "recommended": {
         "env": "pz/ALFWorld-v0",
-        "preset": "recommended",
         "steps": 5,
         "max_updates": 2,
         "loop_trial": False,
         "improve": {"tree_share": 1.0, "win_bonus": 0.0, "quotes": False},
     },
-    "learned": {**TASKS, "preset": "cpu", "turns_per_step": 0, "language": LEARNED},
-    "guided-planner": {"algorithm": "priorzero-planner", "env": "pz/NumberLine-v0", "updates": 4},
-    "overlap": {**TASKS, "preset": "cpu", "turns_per_step": 0, "steps": 3, **OVERLAP},
-    "warm-latent": {**TASKS, **WARM, "preset": "cpu", "turns_per_step": 0, "language": "none"},
-    "warm-text": {**PLANNER, **WARM, "algorithm": "priorzero-planner", "language": "none"},
-    "planner": {**PLANNER, "algorithm": "planner"},
+    "learned": {**TASKS, "preset": "none,cpu", "turns_per_step": 0, "language": LEARNED},
+    "guided-planner": {**GUIDED, "env": "pz/NumberLine-v0", "updates": 4},
+    "overlap": {**TASKS, "preset": "none,cpu", "turns_per_step": 0, "steps": 3, **OVERLAP},
+    "warm-latent": {**TASKS, **WARM, "preset": "none,cpu", "turns_per_step": 0, "language": "none"},
+    "warm-text": {**PLANNER, **WARM, **GUIDED, "language": "none"},
+    "planner": {**PLANNER, "algorithm": "planner", "preset": "none"},
     "fine-tuned": {
         **PLANNER,
-        "algorithm": "priorzero-planner",
+        **GUIDED,
         "language": LEARNED,
         "language_learner": {"updates": 1},
     },

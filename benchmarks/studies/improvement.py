@@ -34,7 +34,7 @@ from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk.loading import RandomAgent
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.replay import Segment
 
@@ -214,7 +214,7 @@ def measure(row: str, name: str, seed: int, tuned: list[str] | None) -> dict[str
         for key in reversed(path.split(".")):
             value = {key: value}
         given = merge_settings(given, value)
-    settings = build_settings(given, "settings")
+    settings = resolve(given, "settings")
     with tempfile.TemporaryDirectory() as folder:
         if row == "grpo":
             result = measure_grpo(game, settings, tasks, Path(folder))

@@ -37,7 +37,7 @@ def policy_folder(folder: Path, file: str = "model.pt") -> Path:
     if newest is None:
         raise ConfigError(
             f"nothing trained in {folder}: it has no policy/{file} and no checkpoint. Train "
-            "with: pz-agents train --algorithm unizero --env ID --preset recommended --out FOLDER"
+            "with: pz-agents train --algorithm unizero --env ID --out FOLDER"
         )
     return newest / "policy"
 

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Literal
 
 import pydantic
 
 from pz_agents.methods import method_name
-from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_agents.training.settings import RunSettings
 from pz_envs.catalog import find, find_family
 
@@ -74,11 +72,9 @@ class PlaySettings(RunSettings):
         is_hidden = self.env_kwargs.get("admissible_commands") is False
         for row in () if self.proposes else map(find, self.games):
             if not self.has_list(row.id):
-                given = {"algorithm": "priorzero", **select_tasks(self), **select_model(self)}
                 return (
                     f"{method_name(self.resolved())} chooses from a list of commands, and "
                     f"{row.name} lists none{' with admissible_commands=false' * is_hidden}. "
-                    "priorzero's language model can propose commands: "
-                    f"{shlex.join(advise_command(given))}"
+                    "priorzero's language model can propose commands"
                 )
         return None

@@ -73,11 +73,11 @@ def train_priorzero(folder: Path) -> str:
 
 
 def train_recommended(folder: Path) -> str:
-    """Train PriorZero as `recommended` does, with a rank; compare batched and single scores."""
+    """Train PriorZero in its variant `improve`, with a rank; compare batched and single scores."""
     model = build_model(folder)
     _train_and_resume(
         folder,
-        **{"algorithm": "priorzero", "preset": "recommended", "model": model, "max_updates": 4},
+        **{"algorithm": "priorzero", "variant": "improve", "model": model, "max_updates": 4},
         **{"engines": 1, "colocate_all": True, "learner_ranks": 0},
     )
     reader, rng = TransformersModel(model), generator(0)

@@ -56,7 +56,7 @@ ABOUT = {
 
 def list_agents() -> Iterator[str]:
     """Yield the lines of the list."""
-    yield "The seven methods (--algorithm; begin with --preset recommended):"
+    yield "The seven methods (--algorithm; begin with):"
     yield from _describe(_MAIN_METHODS)
     yield "\nAgents that play without training (--agent):"
     yield from _describe(name for name in agent_names() if name not in METHODS)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import io
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any
@@ -49,21 +48,16 @@ class PresetListingCommand(TyperCommand):
     """A command whose ``--help`` lists the presets."""
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
-        """Write the preset to begin with, the examples, and then the other presets."""
-        with formatter.section("Begin with"):
-            advice = "working settings for any method, game and model"
-            formatter.write_dl([("--preset recommended", advice)])
+        """Write the examples, and then the presets."""
         super().format_epilog(ctx, formatter)
-        # Read here, because `training.presets` takes a second to import.
-        text = (Path(__file__).parents[1] / "training/presets.toml").read_text("utf-8")
-        table = tomllib.loads(text)
-        rows = [("auto", "chooses the settings; without --model and --algorithm, the planner")]
-        rows += [(layer, ", ".join(presets)) for layer, presets in table.pop("common").items()]
-        rows.append(("for every method", ", ".join(table.pop("methods")["length"])))
-        for algorithm, layers in table.items():
-            if names := [name for key in layers if key != "foundation" for name in layers[key]]:
-                rows.append((f"for {algorithm}", ", ".join(names)))
-        with formatter.section("Other presets (for language models, at most one of each line)"):
+        # Listed here, because `pz_agents.settings` takes a second to import.
+        folder = Path(__file__).parents[1] / "settings/presets"
+        owners = {"rl": "RL and SFT", "search": "every search"}
+        rows = [
+            (owners.get(name, name), ", ".join(sorted(p.stem for p in (folder / name).iterdir())))
+            for name in (*owners, "unizero", "priorzero", "priorzero-ppo", "planner")
+        ]
+        with formatter.section("Presets (priorzero and priorzero-ppo also have unizero's)"):
             formatter.write_dl(rows)
 
 

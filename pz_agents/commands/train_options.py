@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, is_algorithm, load_trainer, short_name
-from pz_agents.config import has_place, new_place, set_nested
+from pz_agents.config import has_place, merge_settings, new_place, set_nested
 from pz_agents.config.files import read_settings_value, shorten
-from pz_agents.methods import LEARN, METHODS
+from pz_agents.methods import LEARN, METHODS, method_name
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 
 _OPTIONS = (
@@ -80,7 +80,9 @@ def choose_settings(
         ConfigError: a setting does not exist or has a wrong value.
     """
     from pz_agents.policy_records.play import PlayRecord
-    from pz_agents.training.configure.loading import build_settings, change_settings, read_settings
+    from pz_agents.settings import resolve
+    from pz_agents.settings.earlier_runs import change_settings, read_settings
+    from pz_agents.training import checkpoint
     from pz_agents.training.ending import read_ending
     from pz_agents.training.resuming import keep_stored_values
 
@@ -94,7 +96,7 @@ def choose_settings(
     given = _read_options(options, data_split="both")
     named = given.pop("out", None)
     folder = out or (Path(str(named)) if named else None)
-    build = functools.partial(build_settings, source=source, from_run=from_run)
+    build = functools.partial(resolve, source=source, from_run=from_run)
     if folder is None:
         folder = Path(_default_folder(build(given, record=PlayRecord()), given))
     if options["data"]:
@@ -105,22 +107,35 @@ def choose_settings(
                 whole = _read_options(options, data_split="train")
                 whole.pop("out", None)
                 given = whole if build(whole, record=PlayRecord()).datasets == began else given
-    return build(given, folder=folder, resume=resume), folder
+    settings = build(given)
+    saved = None
+    with contextlib.suppress(PzError):  # a damaged run is reported when it is resumed
+        saved = read_settings(folder) if list(checkpoint.candidates(folder, resume)) else None
+    if saved is not None and _has_other_trainer(saved, settings):
+        settings = change_settings(saved, given)
+    return keep_stored_values(settings, folder, resume), folder
+
+
+def _has_other_trainer(saved: Any, settings: Any) -> bool:
+    """Return whether a stored run is of the same method, which pz now trains in another way."""
+    is_same_method = method_name(saved.resolved()) == method_name(settings.resolved())
+    is_other = (type(saved), saved.algorithm) != (type(settings), settings.algorithm)
+    return is_same_method and is_other
 
 
 def names_no_tasks(options: Mapping[str, Any]) -> bool:
     """Return whether the options of ``train`` leave the tasks to the run's ``config.json``."""
-    from pz_agents.training.configure.presets import names_environment
+    from pz_agents.settings.earlier_runs import names_tasks
 
     if any(options.get(name) for name in ("config", "from_run", "env", "data")):
         return False
     given = parse_assignments(options["settings"], {"preset": options.get("preset")})
-    return given.keys().isdisjoint({"env", "datasets"}) and not names_environment(given["preset"])
+    return not names_tasks(given)
 
 
 def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]:
     """Return all that the user set, in ``--config`` and on the command line."""
-    from pz_agents.training.configure.presets import merge_settings, read_config
+    from pz_agents.settings.given import read_config
 
     flags = {name: options[name] for name in _OPTIONS if options.get(name) is not None}
     named = options.get("env") or ()
@@ -140,14 +155,11 @@ def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]
 
 def _mix_environments(given: Mapping[str, Any], further: Sequence[str]) -> dict[str, Any]:
     """Return ``given`` with the ``further`` values of ``--env`` in `envs`, unless it lists them."""
-    from pz_agents.training.configure.loading import choose_algorithm
-
-    algorithm = str(choose_algorithm(given).get("algorithm", ""))
+    algorithm = str(given.get("algorithm", "grpo"))
     if not has_place(load_trainer(algorithm).Settings, "envs"):
-        method = given.get("algorithm", algorithm)
         raise ConfigError(
             f"--env is given {len(further) + 1} times ({given['env']}, {', '.join(further)}), and "
-            f"{method} trains on one environment; give one, or use pz-bench run"
+            f"{algorithm} trains on one environment; give one, or use pz-bench run"
         )
     listed = given.get("envs") or []
     listed = listed if isinstance(listed, list | tuple) else [listed]
@@ -184,15 +196,14 @@ def _assign_to_datasets(values: Mapping[str, Any], assignment: Assignment) -> di
 
 def _default_folder(settings: Any, given: Mapping[str, Any]) -> str:
     """Return a folder that names the run: its algorithm, environment or files, model and seed."""
-    from pz_agents.training.configure.loading import read_settings
+    from pz_agents.settings.earlier_runs import read_settings
 
     algorithm = short_name(settings.algorithm).replace(".py:", "-").replace(":", "-")
     model = f"-{Path(settings.model).name}" if getattr(settings, "model", None) else ""
     if algorithm == LEARN:
         algorithm += f"-{Path(settings.agent).name.removesuffix('.py')}"
     name = str(given.get("algorithm"))
-    # `priorzero` with `auto` has another trainer too, and its folder keeps that trainer's name.
-    if name in METHODS and name not in (settings.algorithm, "priorzero"):
+    if name in METHODS and (name != settings.algorithm or name == "planner"):
         algorithm, model = name, f"-{Path(given['model']).name}" if "model" in given else ""
 
     def named(tasks: str) -> str:
@@ -227,14 +238,14 @@ def explain_unknown_word(word: str, algorithm: str | None, options: Sequence[str
 
 def _option_for(word: str) -> str:
     """Return the option of ``train`` that most likely takes ``word``."""
-    from pz_agents.training.configure.presets import all_preset_names
+    from pz_agents.settings.presets import list_names
 
     suffix = Path(word).suffix.lower()
     if word in ALGORITHMS or word in TRAINERS or is_algorithm(word):
         return "--algorithm"
     if word.startswith("pz/") or ".py:" in word:
         return "--env"
-    if set(word.split(",")) <= all_preset_names():
+    if set(word.split(",")) <= {"none", *list_names("grpo"), *list_names("priorzero")}:
         return "--preset"
     if "=" in word:
         return "--set"

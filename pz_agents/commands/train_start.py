@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents.acting.settings import PlaySettings
 from pz_agents.commands.train_options import choose_settings, names_no_tasks, parse_assignments
 from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
@@ -16,9 +15,8 @@ from pz_agents.learner.workload import find_workload
 from pz_agents.models.files.commits import keep_commits
 from pz_agents.models.prices import parse_price
 from pz_agents.priorzero.served import is_served
-from pz_agents.training.configure.better_command import suggest_command
-from pz_agents.training.configure.presets import read_config
-from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.settings.given import read_config
+from pz_agents.settings.report import describe_choices, list_remarks
 from pz_agents.training.inputs import find_stored_commits, find_working_folder
 from pz_agents.training.own_code import check_stored_code
 from pz_agents.training.run_folder import check_run_folder
@@ -59,10 +57,7 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
         stack.enter_context(keep_commits(find_stored_commits(folder, resume, from_run)))
         prices = dict(map(parse_price, options.get("prices") or ()))
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
-        suggestion = suggest_command(settings, _list_run_flags(options, folder))
-        if suggestion and not _is_refused(settings):
-            report(suggestion)
-        for remark in list_remarks(settings):
+        for remark in filter(None, [describe_choices(settings), *list_remarks(settings)]):
             report(remark)
         yield Run(settings, folder, resume)
 
@@ -74,22 +69,6 @@ def _check_code(options: Mapping[str, Any], *runs: Path | None) -> None:
     resume = options["resume"]
     for run in filter(None, (*runs, resume not in ("auto", "never", "must") and Path(resume))):
         check_stored_code(run, given)
-
-
-def _is_refused(settings: RunSettings) -> bool:
-    """Return whether the trainer's check will refuse the run, with advice of its own."""
-    try:
-        return isinstance(settings, PlaySettings) and settings.explain_refusal() is not None
-    except ConfigError:  # there is no such game
-        return True
-
-
-def _list_run_flags(options: Mapping[str, Any], folder: Path) -> list[str]:
-    """Return the flags of a second run like the one in ``folder`` that are no settings."""
-    flags = [word for price in options.get("prices") or () for word in ("--price", price)]
-    if options.get("max_usd") is not None:
-        flags += ["--max-usd", str(options["max_usd"])]
-    return [*flags, "--out", f"{folder}-recommended"]
 
 
 def check_limit(settings: RunSettings, max_usd: float | None, prices: Iterable[str]) -> None:

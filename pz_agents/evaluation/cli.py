@@ -119,7 +119,7 @@ def evaluate(
         say(
             "warning: mcts searches the true game and takes no language model, so --model has no "
             "effect. To search with a prior: pz-agents train --algorithm priorzero --model MODEL "
-            "--env ID --preset recommended",
+            "--env ID",
             err=True,
         )
     policy = _find_policy(agent, model, kwargs, is_on_file=data is not None)

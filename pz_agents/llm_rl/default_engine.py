@@ -15,24 +15,23 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from pz_agents.algorithms import imitates
+from pz_agents.config.origins import DEFAULT, MACHINE
 from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
-from pz_agents.training.configure.gpu_fit import (
+from pz_agents.settings.layouts import (
     fits_vllm,
     make_room_for_reader,
     remove_layout,
     shrink_to_gpus,
 )
-from pz_agents.training.configure.origins import DEFAULT, MACHINE
-from pz_agents.training.configure.presets import RECOMMENDED
 from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings
 from pz_envs.errors import PzError
 
 LEAST_PARAMETERS = 5e7
 """A smaller model has sampled its episodes before vLLM has started."""
 
-_PLACEMENT = frozenset({"engines", "workers", "runtime", "colocate_all"})
+_PLACEMENT = ("engines", "colocate_all")
 
 _SHARES = (None, 0.6, 0.25)
 """The values of ``engine_memory`` that are tried; the first with most room in the caches wins."""
@@ -49,7 +48,8 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
     ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, none is added. A run
     that has engines is fitted to the machine, as far as its settings allow.
     """
-    if any(settings.origin_of(name) != DEFAULT for name in _PLACEMENT):
+    has_fleet = getattr(settings, "workers", 0) or getattr(settings, "runtime", "local") != "local"
+    if has_fleet or any(settings.origin_of(name) != DEFAULT for name in _PLACEMENT):
         return cast(SomeSettings, make_room_for_reader(shrink_to_gpus(settings, machine), machine))
     workload = find_workload(settings)
     # A prior of the user's may need the network in its own process.
@@ -107,7 +107,7 @@ def survive_default_engine(train: _Train) -> _Train:
 def _remove_added_engines(settings: RunSettings) -> RunSettings | None:
     """Return the run on one card without engines; None if the user chose them, or it needs them."""
     origin = settings.origin_of("engines")
-    if origin.name == RECOMMENDED:
+    if origin.kind == "rule":
         settings = remove_layout(settings)
         if not plan_memory(settings, Machine.here()).fits:
             return None

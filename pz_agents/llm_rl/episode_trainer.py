@@ -34,8 +34,9 @@ from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.models import load_models
 from pz_agents.llm_rl.modes import BENCH_EPISODES, train_both
 from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_from_arguments
+from pz_agents.policy_records.play import PlayRecord
+from pz_agents.settings import resolve
 from pz_agents.training.checkpoint import last_step, steps_in, write_folder
-from pz_agents.training.configure.loading import parse_run_settings
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.trainer import AfterStep, Collect, Learn
@@ -94,7 +95,8 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         if peft_config is not None:
             given["lora_rank"] = adapter_setting(peft_config)
         values = settings_from_arguments(args, given)  # TRL's defaults, not presets
-        chosen = parse_run_settings(values, "EpisodeTrainer")
+        presets = ",".join(filter(None, ("none", values.get("preset"))))
+        chosen = resolve(values | {"preset": presets}, "EpisodeTrainer", record=PlayRecord())
         if chosen.backend != "pz":
             raise ConfigError("EpisodeTrainer has pz's learner; for `backend`, use pz_agents.train")
         check(chosen, plays=chosen.runtime == "local")

@@ -20,6 +20,7 @@ from typing import Any
 from pz_agents.algorithms import find_trainer, imitates
 from pz_agents.algorithms.context import CreditContext, assign_credit, read_sampled_log_probs
 from pz_agents.cluster.placement import FEWER_CPUS, count_cpus, describe_cpu_shortage, worker_count
+from pz_agents.config.origins import DEFAULT
 from pz_agents.data.checks import find_long_questions, load_reader
 from pz_agents.data.mixture import run_mixture
 from pz_agents.errors import ModelError
@@ -44,7 +45,6 @@ from pz_agents.rollout.evaluate import evaluate
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.programs import single
 from pz_agents.sdk.loading import is_program, load_agent, load_object
-from pz_agents.training.configure.origins import DEFAULT
 from pz_agents.training.settings import TrainSettings, algorithm_options, count_ranks
 from pz_agents.types import Trajectory
 from pz_envs.catalog import find, missing, split_kwargs

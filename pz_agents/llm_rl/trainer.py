@@ -35,6 +35,7 @@ from pz_agents.llm_rl.fresh_start import drop_unused_fresh_model, resolve_fresh_
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step, needs_wins
 from pz_agents.models import load_model, starting_model
+from pz_agents.models.size import warn_of_high_rate
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, episode_key
 from pz_agents.rollout import ExperienceStore
@@ -47,7 +48,6 @@ from pz_agents.runtime import open_runtime
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors, write_tensors
-from pz_agents.training.configure.default_rate import warn_of_high_rate
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored
 from pz_agents.training.run_notes import RolloutSample

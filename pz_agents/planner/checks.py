@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import shlex
 
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.training.configure.advised_command import advise_command, select_tasks
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import TextEnv, known_commands
@@ -17,11 +15,10 @@ def check_environment(name: str, settings: PlannerSettings) -> None:
     made = make_env(name, purpose="train", **{"admissible_commands": True, **settings.env_kwargs})
     with contextlib.closing(made) as env:
         if known_commands(env.reset(seed=0)[1]) is None:
-            command = advise_command(select_tasks(settings), has_no_list=True)
             raise ConfigError(
                 f"the planner chooses from a list of commands, and {name} lists none. "
                 "Return them as `admissible_commands` at every turn, or train a language model, "
-                f"which writes its replies: {shlex.join(command)}"
+                "which writes its replies: --algorithm grpo"
             )
         if settings.search == "environment":
             check_searchable(env, settings)

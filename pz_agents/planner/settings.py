@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Literal
+from typing import ClassVar, Literal
 
 from pydantic import Field
 
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.planner.tuning import Tuning
-from pz_envs.catalog import find
 
 Search = Literal["model", "mcts", "none", "one-step", "blind", "breadth-first", "environment"]
 
@@ -40,7 +39,7 @@ class PlannerSettings(PlaySettings):
 
     stop_early: bool = False
     """Whether a run ends once it wins nearly all episodes that it plays without exploration.
-    It is on where `steps` is not given."""
+    It is on in a run of the usual length."""
 
     episodes_per_step: int = Field(default=32, ge=1)
     """Episodes collected a step, of each game."""
@@ -62,7 +61,7 @@ class PlannerSettings(PlaySettings):
 
     simulations: int = Field(default=32, ge=1, le=100_000)
     """Simulations of MCTS before each move. Each imagines at most one step; 1: no search. Without
-    `search`, it selects `mcts`."""
+    `search`, another number selects `mcts`."""
 
     expansions: int = Field(default=32, ge=1)
     """New edges that best-first tries before each move, about. A training episode tries fewer once
@@ -117,12 +116,3 @@ class PlannerSettings(PlaySettings):
         if self.search == "environment" and self.memory == "always":
             return "`search=environment` uses no memory; leave `memory=always` out"
         return None
-
-    @classmethod
-    def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
-        values = {"stop_early": "steps" not in values, **values}
-        if "simulations" in values:
-            values.setdefault("search", "mcts")
-        if "max_turns" in values or not isinstance(values.get("env"), str):
-            return values
-        return {**values, "max_turns": min(find(values["env"]).max_turns, MAX_TURNS)}

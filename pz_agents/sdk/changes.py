@@ -47,7 +47,7 @@ from pz_agents.types import Episode, Trajectory, Turn
 CHANGED = (
     "the agent changed while it was scored: it learned from the test tasks, so its score depends "
     "on their order. Give it the methods learn, save and load, and train it: pz-agents train "
-    "--algorithm learn --agent AGENT --env ID --preset recommended"
+    "--algorithm learn --agent AGENT --env ID"
 )
 STATE_CHANGED = (
     "the agent's state differs after its evaluation. pz could not check whether that affects its "

@@ -491,7 +491,7 @@ def _check_act(spec: str, agent: Any) -> None:
     if _is_algorithm(agent):
         raise WrongAgentError(
             f"{spec} is an algorithm, not an agent. Train it: pz-agents train --algorithm "
-            f"{shlex.quote(spec)} --env ID --preset recommended; "
+            f"{shlex.quote(spec)} --env ID; "
             "then play with the result: --model RUN"
         )
     act = getattr(agent, "act", None)

@@ -14,26 +14,25 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import find_trainer, short_name
+from pz_agents.algorithms import short_name
 from pz_agents.config import parse_settings
-from pz_agents.methods import trainer_name
-from pz_agents.models.transport import is_equivalent
-from pz_agents.training import checkpoint
-from pz_agents.training._run_files import read_config_json, read_json, write_json
-from pz_agents.training.configure.origins import (
+from pz_agents.config.origins import (
     ABSENT,
     DEFAULT,
-    Merged,
     Origin,
     Origins,
     SettingPath,
     find_origin,
     flatten_settings,
 )
-from pz_agents.training.configure.presets import CPU, split_names
+from pz_agents.methods import trainer_name
+from pz_agents.migrate import upgrade_origins
+from pz_agents.models.transport import is_equivalent
+from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_config_json, read_json, write_json
 from pz_agents.training.ending import has_open_length
 from pz_agents.training.moves import align_paths, find_moved
-from pz_agents.training.settings import RunSettings, SomeSettings, change_values, parse_merged
+from pz_agents.training.settings import RunSettings, SomeSettings, change_values
 from pz_envs.errors import ConfigError, PzError
 
 ORIGINS = "origins.json"
@@ -92,7 +91,7 @@ def read_stored_run(config: Path, run: Path) -> StoredRun:
     above = config.resolve().parents[1:3] if config.parent != run else ()
     home = next((folder.parent for folder in above if folder.name == "checkpoints"), run)
     try:
-        stored = read_json(home / ORIGINS)["origins"]
+        stored = upgrade_origins(read_json(home / ORIGINS)["origins"])
         origins = {tuple(name.split(".")): Origin(*stored[name].split(" ", 1)) for name in stored}
     except (PzError, LookupError, TypeError, AttributeError):  # a run can do without the file
         return StoredRun(values, {})
@@ -111,18 +110,8 @@ def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> Som
     for config in configs:
         with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
             stored = _read_aligned(config, settings, folder)
-            if config.parent != folder:
-                settings = _keep_world_model(stored, settings)
             return _keep_values(stored, settings, has_checkpoint=config.parent != folder)
     return settings
-
-
-def read_resumed_values(folder: Path, resume: str) -> dict[str, Any]:
-    """Return the settings of the checkpoint to resume, as stored; none without a checkpoint."""
-    for saved in checkpoint.candidates(folder, resume):
-        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
-            return read_config_json(checkpoint.settings_path(saved))
-    return {}
 
 
 def check_stored(config: Path, settings: RunSettings, run: Path) -> None:
@@ -152,26 +141,6 @@ def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
     return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
 
 
-def _keep_world_model(stored: StoredRun, settings: SomeSettings) -> SomeSettings:
-    """Return the stored settings with the user's, if a preset now chooses another world model."""
-    is_other = stored.values.get("algorithm") == settings.algorithm and _has_other_trainer(
-        stored, settings
-    )
-    if not is_other or settings.origin_of("world_model").kind != "preset":
-        return settings
-    kind = find_trainer(stored.values).Settings
-    values = {name: value for name, value in stored.values.items() if name in kind.model_fields}
-    origins = {path: origin._replace(is_stored=True) for path, origin in stored.origins.items()}
-    kept: SomeSettings = parse_merged(kind, Merged(values, origins), "the stored run")
-    given = {
-        path: value
-        for path, value in flatten_settings(settings.resolved())
-        if settings.origin_of(*path).kind == "user"
-    }
-    _logger.warning("the run goes on with the world model and the values that it began with")
-    return change_values(kept, given, {path: settings.origin_of(*path) for path in given})
-
-
 def _has_other_trainer(stored: StoredRun, settings: RunSettings) -> bool:
     values = {**stored.values, "algorithm": settings.algorithm}
     return trainer_name(values) != trainer_name(dict(settings))
@@ -190,10 +159,6 @@ def _keep_values(
     values = {change.path: change.old for change in kept}
     if settings.origin_of("preset").kind != "user":
         values["preset",] = stored.values.get("preset", "")
-    if settings.origin_of("auto_chosen").kind == "preset":
-        chosen = stored.values.get("auto_chosen", ())
-        given = {name for name in chosen if settings.origin_of(name).kind == "user"} - {"envs"}
-        values["auto_chosen",] = [name for name in chosen if name not in given]
     origins = {path: find_origin(stored.origins, path) or DEFAULT for path in values}
     try:
         resumed = change_values(
@@ -222,15 +187,15 @@ def _was_users(change: _Change, stored: StoredRun, settings: RunSettings) -> boo
 def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:
     """Return whether a change comes from what the user gives, or no longer gives.
 
-    Free settings also follow the command, but for how a preset has the run saved and evaluated.
+    Free settings also follow the command, but for how pz has the run saved and evaluated.
     """
     then = find_origin(stored.origins, change.path) or DEFAULT
     now = settings.origin_of(*change.path)
     if now.kind == "user" or now.is_stored or change.path == ("algorithm",):
         return True
     if change.is_free(settings):
-        is_from_preset = then.is_preset or then.kind == "method"
-        if not (is_from_preset and change.path[0] in RunSettings.model_fields):
+        was_chosen = then.kind in ("preset", "method", "rule") and change.path != ("preset_gpus",)
+        if not (was_chosen and change.path[0] in RunSettings.model_fields):
             return True
     if not stored.origins:
         is_named = settings.origin_of("preset").kind == "user"
@@ -239,15 +204,15 @@ def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> 
         return True
     if then.kind == "user":
         return change.path != ("steps",) or change.new > change.old
-    if then.name == CPU and settings.origin_of("preset").kind != "user":
-        return False  # it is implied only without `steps`, and more steps are no change
-    return then.is_preset and then.name not in _list_presets(dict(settings), settings.origins)
+    return then.kind == "preset" and then.name not in _list_presets(
+        dict(settings), settings.origins
+    )
 
 
 def _list_presets(values: Mapping[str, Any], origins: Origins) -> set[str]:
     """Return a run's presets. After a resume by its folder alone, only its origins name them."""
-    names = {origin.name for origin in origins.values() if origin.is_preset}
-    return names.union(split_names(values.get("preset")))
+    names = {origin.name for origin in origins.values() if origin.kind == "preset"}
+    return names.union(str(values.get("preset")).split(","))
 
 
 def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> None:
@@ -274,17 +239,17 @@ def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> No
 
 
 def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list[_Change]:
-    """Return the settings that differ, but those that only name where others come from."""
+    """Return the settings that differ, but `preset`."""
     kind, algorithm = type(settings), stored.values.get("algorithm")
     if short_name(str(algorithm)) != short_name(settings.algorithm):  # a file may move
         return [_Change(("algorithm",), algorithm, settings.algorithm)]
     if _has_other_trainer(stored, settings):
-        old, new = stored.values.get("world_model", "latent"), dict(settings)["world_model"]
+        old, new = stored.values.get("world_model", "latent"), dict(settings).get("world_model")
         return [_Change(("world_model",), old, new)]
     values = {name: value for name, value in stored.values.items() if name in kind.model_fields}
     then = parse_settings(kind, values | {"preset": "", "algorithm": settings.algorithm}, source)
     changes = compare_values(then.resolved(), settings.resolved())
-    return [change for change in changes if change.path[0] not in ("preset", "auto_chosen")]
+    return [change for change in changes if change.path[0] != "preset"]
 
 
 def compare_values(old: Any, new: Any, path: SettingPath = ()) -> Iterator[_Change]:

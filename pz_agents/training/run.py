@@ -45,7 +45,6 @@ from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format
 from pz_agents.training.base_model import drop_unused_base_model
 from pz_agents.training.budget import Budget
-from pz_agents.training.configure.loading import settings_of as settings_of
 from pz_agents.training.full_disk import explain_full_disk
 from pz_agents.training.inputs import Inputs, find_stored_commits, list_models, write_working_folder
 from pz_agents.training.metrics import log_to, plot_metrics, read_metrics
@@ -70,6 +69,7 @@ from pz_agents.training.verdict import PolicyPath
 from pz_agents.training.verdict.judge import is_verdict_due
 from pz_envs._audit_hook import expect_users_code
 from pz_envs._file_journal import record_files
+from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, InfraError, PzError
 from pz_envs.files import take_lock
 
@@ -81,6 +81,23 @@ MOST_RESTARTS = 3
 
 draws_plots = contextvars.ContextVar("draws_plots", default=True)
 """Whether a run draws its metrics. A cell of pz-bench does not: its leaderboard has the curves."""
+
+
+def settings_of(values: Mapping[str, Any], source: str = "settings") -> Any:
+    """Return the settings that ``pz-agents train`` would take for ``values``.
+
+    ``env``, ``agent``, ``agent_kwargs.tools``, ``algorithm``, ``reward_function`` and
+    ``eval_metrics`` may be the class, the algorithm or the function itself, also one that a
+    notebook defines. ``source`` names them in errors.
+
+    Raises:
+        ConfigError: a setting does not exist or has a wrong value, or there is no environment.
+    """
+    # That package builds on this one, so it is loaded by name.
+    settings = load_object("pz_agents.settings:resolve")(values, source)
+    for line in load_object("pz_agents.settings.report:list_remarks")(settings):
+        _logger.warning("%s", line)
+    return settings
 
 
 def train(

@@ -7,7 +7,7 @@ Those of the algorithms with a world model are made of the same parts; they are 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Any, ClassVar, Literal, Self, TypeVar
 
 import pydantic
@@ -24,29 +24,26 @@ from pz_agents.config import (
     EpisodeCount,
     Settings,
     accept_names,
-    has_section,
     parse_settings,
+)
+from pz_agents.config.origins import (
+    DEFAULT,
+    DERIVED,
+    USER,
+    Origin,
+    Origins,
+    SettingPath,
+    Source,
+    find_origin,
+    merge_sources,
+    replace_origins,
+    replace_value,
 )
 from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV, DataSource, hold_out_for_evaluation
 from pz_agents.policy_records.play import Choose
 from pz_agents.rollout.store import Policy
 from pz_agents.runtime._gpus import Machine
-from pz_agents.training.configure.origins import (
-    DEFAULT,
-    DERIVED,
-    USER,
-    Merged,
-    Origin,
-    Origins,
-    SettingPath,
-    find_origin,
-    merge_sources,
-    replace_origins,
-    replace_value,
-)
-from pz_agents.training.configure.presets import IN_EVERY_STORED_RUN, names_recommended
-from pz_agents.training.configure.sources import list_sources
 from pz_agents.training.monitors import MonitorName
 from pz_agents.training.schedules import EarlyStopping
 from pz_envs._formats import FORMAT_KEY, check_format
@@ -59,6 +56,12 @@ TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
 _WHOLE_VOCABULARY = {"top_p": (1,), "top_k": (0, -1), "min_p": (0,)}
 """Their values that truncate nothing, and are accepted."""
 
+IN_EVERY_STORED_RUN = frozenset(
+    ("seed", "steps", "max_turns", "save_every", "keep_checkpoints", "eval_metrics", "monitor")
+)
+"""Values with all of these were written out by a run."""
+
+_RESOLVED = "resolved"
 _PLATEAU_STEPS = 20
 _KL_HORIZON = 10_000
 
@@ -77,21 +80,26 @@ class RunSettings(Settings):
             *("eval_episodes", "eval_every", "eval_metrics", "early_stopping", "verdict_episodes"),
             *("runtime", "workers", "engines", "learner_ranks", "colocate_all", "resources"),
             *("worker_seconds", "weights", "total_num_nodes", "vllm_required", "engine_memory"),
-            *("auto_chosen", "preset_gpus", "offload", "gradient_checkpointing", "fit_gpus"),
+            *("smoke_run", "preset_gpus", "offload", "gradient_checkpointing", "fit_gpus"),
             *("as_run", "minutes"),
         )
     )
     """Settings that a resumed run may change, because no weight depends on them."""
 
     preset: str = ""
-    """Comma-separated presets, which supply the settings that are not given."""
+    """Comma-separated presets, which supply the settings that are not given; later ones win. With
+    `none` among them, pz chooses nothing for the game, the model or the machine."""
+
+    smoke_run: bool = False
+    """The run only shows that everything works, so it may have any model and skips comparisons."""
 
     preset_gpus: str = ""
-    """The GPUs that `recommended` and `auto` choose settings for, such as `8x80`, or `cpu`; empty:
-    this machine's. `plan --gpus` sets it."""
+    """The GPUs that pz chooses a large model's settings for, such as `8x80`, or `cpu`.
+    `plan --gpus` sets it."""
 
     algorithm: str = "grpo"
-    """The training algorithm: a name that `pz-agents agents` lists, or `./file.py:Name`."""
+    """The training algorithm: a name that `pz-agents agents` lists, or `./file.py:Name`. Where none
+    is given, pz takes its best for the game."""
 
     env: str
     """The environment, e.g. `pz/Countdown-v0`; training uses its training split. Left out with
@@ -157,30 +165,19 @@ class RunSettings(Settings):
     def _name_algorithm(cls, value: Any) -> Any:
         return name_algorithm(value) if isinstance(value, str | Algorithm) else value
 
-    @pydantic.model_validator(mode="wrap")
+    @pydantic.model_validator(mode="before")
     @classmethod
-    def _merge_sources(
-        cls, values: Any, parse: Callable[[Any], Self], info: pydantic.ValidationInfo
-    ) -> Self:
-        """Fill in the presets that ``values`` name, unless they come merged, with their origins."""
+    def _read_values(cls, values: Any, info: pydantic.ValidationInfo) -> Any:
         if not isinstance(values, Mapping):
-            return parse(values)
-        context = info.context if isinstance(info.context, Mapping) else {}
-        origins = context.get("origins")
-        is_stored = values.keys() >= IN_EVERY_STORED_RUN
-        if origins is None and names_recommended(values.get("preset")) and not is_stored:
-            # Its probes build on this module, so they are loaded by name.
-            build = load_object("pz_agents.training.configure.loading:build_settings")
-            kind = {"algorithm": cls.own_algorithm or "grpo"}
-            if "world_model" in cls.model_fields:
-                kind["world_model"] = cls.model_fields["world_model"].default
-            built = build({**kind, **values}, "settings")
-            values = {name: getattr(built, name) for name in built.model_fields_set}
-            origins = built.origins
-        if origins is None:
-            given, whole = cls._read_given(values), cls._list_whole()
-            values, origins = merge_sources(list_sources(given, cls.own_algorithm, whole=whole))
-        return parse(cls._complete(dict(values)))._with_origins(origins)
+            return values
+        if info.context != _RESOLVED and not values.keys() >= IN_EVERY_STORED_RUN:
+            values = cls._read_given(values)
+            if values.get("preset") not in (None, "", "none"):
+                raise ConfigError(
+                    f"{cls.__name__} only checks settings, and applies no `preset`. Take "
+                    "pz_agents.training.run.settings_of"
+                )
+        return cls._complete(dict(values))
 
     @classmethod
     def _read_given(cls, values: Mapping[str, Any]) -> dict[str, Any]:
@@ -195,17 +192,12 @@ class RunSettings(Settings):
     @classmethod
     def _explain_foreign_key(cls, key: str, values: Mapping[str, Any]) -> str:
         # Other methods' settings build on this module, so they are loaded by name.
-        explain = load_object("pz_agents.training.configure.ignored:explain_foreign_key")
+        explain = load_object("pz_agents.settings.ignored:explain_foreign_key")
         return str(explain(cls, key, values))
 
     @classmethod
-    def _list_whole(cls) -> list[str]:
-        """Return the settings that have no settings of their own in them."""
-        return [name for name in cls.model_fields if not has_section(cls, name)]
-
-    @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
-        """Return ``values``, presets included, with what follows from them."""
+        """Return ``values`` with what follows from them."""
         return values
 
     def _with_origins(self, origins: Origins) -> Self:
@@ -251,9 +243,12 @@ class RunSettings(Settings):
 SomeSettings = TypeVar("SomeSettings", bound=RunSettings)
 
 
-def parse_merged(kind: type[SomeSettings], merged: Merged, source: str) -> SomeSettings:
-    """Do ``parse_settings`` with settings to which no preset is to be added."""
-    return parse_settings(kind, merged.values, source, {"origins": merged.origins})
+def parse_sources(kind: type[SomeSettings], sources: Iterable[Source], name: str) -> SomeSettings:
+    """Validate what ``sources`` set, later ones over earlier ones; errors begin with ``name``."""
+    values, origins = merge_sources(sources)
+    if values.get("epochs") is not None and origins.get(("steps",), USER) != USER:
+        del values["steps"]
+    return parse_settings(kind, values, name, _RESOLVED)._with_origins(origins)
 
 
 def change_values(
@@ -264,11 +259,13 @@ def change_values(
     Raises:
         ConfigError: the values do not go together.
     """
+    if not values:
+        return settings
     changed: Any = settings
     for path, value in values.items():
         changed = replace_value(changed, path, value)
-    merged = Merged(changed, replace_origins(settings.origins, origins))
-    return parse_merged(type(settings), merged, "settings") if values else settings
+    parsed = parse_settings(type(settings), changed, "settings", _RESOLVED)
+    return parsed._with_origins(replace_origins(settings.origins, origins))
 
 
 class WeightSettings(Settings):
@@ -449,10 +446,6 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
 
     agent_kwargs: Mapping[str, Any] = {}
     """Keyword arguments of the agent, e.g. `agent_kwargs.tools=./my_tools.py`."""
-
-    auto_chosen: tuple[str, ...] = ()
-    """The settings that the preset `auto` chose. pz fills this in; where it is given, `auto`
-    chooses nothing."""
 
     schedule: Literal["constant", "linear", "cosine"] | pydantic.PositiveInt = "constant"
     """Learning rate after warm-up: `constant`, `linear`, `cosine`, or a number N, which halves it

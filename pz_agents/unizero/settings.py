@@ -33,6 +33,11 @@ class LatentSettings(PlaySettings):
 
     free: ClassVar[frozenset[str]] = RunSettings.free | {"device", "stop_early"}
 
+    variant: Literal["plain", "adventure", "improve", "new-tasks"] = "plain"
+    """Which of pz's tables the defaults come from: `adventure` for one fixed game; for new tasks
+    `improve` (`new-tasks` in `unizero`) or, in `priorzero`, `text`. `plain` adds nothing to the
+    paper's method; presets of a size, such as `cpu`, set it."""
+
     world_model: Literal["latent"] = "latent"
     """UniZero's `latent` world model. With `text`, `priorzero` takes the planner's, and has the
     settings of `priorzero-planner`."""
@@ -179,8 +184,8 @@ class LatentSettings(PlaySettings):
         for name in ("exploring", "frontier", "tasks", "overlap", "off_policy"):
             if getattr(self, name, None):
                 raise ConfigError(
-                    f"root.mode=improve, which the preset `recommended` sets for new tasks, cannot "
-                    f"go with `{name}`. Leave that out, or take --preset recommended,cpu"
+                    f"root.mode=improve, which the variant `improve` sets, cannot go with "
+                    f"`{name}`. Leave that out, or take the preset `cpu`"
                 )
         return self
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from pz_agents.models import change_folder
 from pz_agents.models.transport import drop_transport
-from pz_agents.training.configure.presets import CPU, is_debug_mode, layers
+from pz_agents.settings.presets import is_debug_mode
 from pz_bench.cell.changes import find_change
 from pz_bench.cell.contents import map_texts, texts_in
 from pz_bench.cell.data import drop_file_arguments
@@ -79,7 +79,7 @@ def list_given(spec: Spec, parts: Identity) -> dict[str, Any]:
 def _is_debug(spec: Spec) -> bool:
     if not is_debug_mode() or spec.train.get("preset") is not None:
         return False
-    return not {"debug", CPU}.isdisjoint(layers(spec.algorithm).get("size", ()))
+    return spec.algorithm in ("priorzero", "priorzero-ppo")
 
 
 def _given_names(values: Mapping[str, Any], filled: Mapping[str, Any]) -> list[str]:

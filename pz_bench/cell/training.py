@@ -12,12 +12,15 @@ from pz_agents import algorithms
 from pz_agents.policy_records.play import PlayRecord, read_play_record, record_of_settings
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.sdk.loading import is_program
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_bench.cell.contents import map_texts
 from pz_bench.cell.spec import Spec, uses_model
 from pz_bench.protocol.schema import TEMPLATED
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
+
+CHOSEN = "auto_chosen"
+"""A key of a cell's `train`: the names of the settings there that pz has chosen."""
 
 
 def training_settings(spec: Spec) -> Any:
@@ -32,11 +35,12 @@ def training_settings(spec: Spec) -> Any:
     for key in decided.keys() & spec.train.keys():
         raise ConfigError(f"{spec.title}: `train.{key}` is the cell's own; set it in the row")
     given = {"env_kwargs": spec.env_kwargs, **spec.train, **decided}
+    given.pop(CHOSEN, None)
     if spec._trains_with_prompt:
         prompted = {"prompt": spec.protocol.get("prompt"), "bare_commands": True}
         given["agent_kwargs"] = {**prompted, **given.get("agent_kwargs", {})}
         given.setdefault("agent", TEMPLATED)
-    settings = build_settings(given, f"{spec.title}: train", record=_starting_record(spec))
+    settings = resolve(given, f"{spec.title}: train", record=_starting_record(spec))
     for key in ("runtime", "resources"):
         if (value := getattr(settings, key, None)) and value != "local":
             raise ConfigError(

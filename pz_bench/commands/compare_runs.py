@@ -18,10 +18,10 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from pz_agents import algorithms
+from pz_agents.config.origins import ABSENT, DEFAULT, Origin, SettingPath, find_origin
 from pz_agents.methods import method_name
 from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.origins import ABSENT, DEFAULT, Origin, SettingPath, find_origin
 from pz_agents.training.inputs import read_file_hashes, read_input_hashes
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import StoredRun, compare_values, read_stored_run
@@ -168,9 +168,8 @@ def _list_differences(runs: Mapping[str, Run]) -> Iterator[Difference]:
         kinds = {origin.kind for origin in origins.values()}
         is_foreign = not all(path[0] in settings for settings in stored)
         is_minor = len(values) == 1 and "user" not in kinds and ("default" in kinds or is_foreign)
-        if path[0] != "auto_chosen":
-            words = {side: str(origin) for side, origin in origins.items()}
-            yield Difference(".".join(path), values, words, is_minor)
+        words = {side: str(origin) for side, origin in origins.items()}
+        yield Difference(".".join(path), values, words, is_minor)
 
 
 def render(compared: ComparedRuns, *, details: bool) -> Iterator[str | Table]:

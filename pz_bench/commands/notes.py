@@ -11,8 +11,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from pz_agents.training.configure.cases import find_start, read_table
-from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.settings.games import find_start
+from pz_agents.settings.presets import read_table
+from pz_agents.settings.report import list_remarks
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cell.changes import CHANGES, GRADING, Effect
@@ -134,11 +135,11 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
 
 def _advise_easy_tasks(spec: CellSpec) -> str:
     """Return a line if a cell leaves a bundled model with harder tasks than it was made for."""
-    easy = read_table()["easy_tasks"].get(spec.env)
+    easy = read_table("games")["easy_tasks"].get(spec.env)
     if not easy or easy.keys() & spec.env_kwargs.keys():
         return ""
     start = find_start([(spec.env, {**spec.env_kwargs, **easy})])
-    if start is None or start.model not in list_models(spec):
+    if not start.match or start.model not in list_models(spec):
         return ""
     return (
         f"{start.model} knows only easy tasks of {short_name(spec.env)}, and may score 0 on these. "

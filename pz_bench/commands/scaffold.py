@@ -18,7 +18,7 @@ To train it, and to measure what it has learned:
 
 ```bash
 pz-agents train --algorithm learn --agent ./{module}.py{with_model} --env pz/NumberLine-v0 \\
-    --preset recommended --out runs/{name}
+    --out runs/{name}
 pz-bench run -a runs/{name} -a random -n 20
 ```
 """

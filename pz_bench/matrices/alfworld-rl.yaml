@@ -60,6 +60,7 @@ rows:
     max_turns: 50
     agent_kwargs: {temperature: 0.4, max_new_tokens: 512}
     train:
+      preset: none
       steps: 150
       groups_per_step: 16
       group_size: 8
@@ -116,8 +117,8 @@ rows:
           {%- endif %}
 adjust:
   - {algorithm: templated, label: "untrained · {model}"}
-  - {model: "Qwen/*-1.5B*", train: {preset: 8x80gb-1.5b, fit_gpus: true}}
-  - {model: "Qwen/*-7B*", train: {preset: 8x80gb-7b, fit_gpus: true}}
+  - {model: "Qwen/*-1.5B*", train: {preset: "none,8x80gb-1.5b", fit_gpus: true}}
+  - {model: "Qwen/*-7B*", train: {preset: "none,8x80gb-7b", fit_gpus: true}}
   # The bundled model only shows that everything runs. It knows no tags, so it is paid for commands.
   - model: mini
     seeds: [0, 1]

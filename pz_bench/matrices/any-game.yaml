@@ -52,7 +52,7 @@ rows:
     <<: *random
     label: planner
     algorithms: [planner]
-    train: {save_every: 100}
+    train: {warm_start: none, save_every: 100}
   - &control
     <<: *planner
     label: planner without search
@@ -60,7 +60,7 @@ rows:
       - ./benchmarks/games/planning.py:Planning
       - pz/NumberLine-v0
       - pz/EZPoints-v0
-    train: {save_every: 100, search: none}
+    train: {warm_start: none, save_every: 100, search: none}
   - &tasks
     <<: *random
     label: tasks
@@ -74,7 +74,7 @@ rows:
     <<: *planner
     label: search in the true game
     environments: [pz/NumberLine-v0, pz/EZPoints-v0]
-    train: {save_every: 100, search: environment}
+    train: {warm_start: none, save_every: 100, search: environment}
 
   # Here and in ALFWorld, only the instruction has the goal.
   - <<: [&chain {environments: ["./benchmarks/games/chain.py:Chain"]}, *random]
@@ -132,7 +132,7 @@ rows:
         max_turns: 30
         max_repeats: 30
       - *random
-  - <<: [{algorithms: [priorzero-planner], models: [mini]}, *house, *planner]
+  - <<: [{algorithms: [priorzero-planner], models: [mini], train: {save_every: 100}}, *house, *planner]
   - <<: [&prior {algorithms: [priorzero], models: [mini]}, *house, *tasks]
   - <<: [*prior, *house, *instructed]
 
@@ -145,7 +145,7 @@ rows:
         max_turns: 15
       - *random
   - <<: [*rooms, *planner]
-    train: {save_every: 100, search: model}
+    train: {warm_start: none, save_every: 100, search: model}
     players:
       - label: breadth-first search
         agent_kwargs: {search: breadth-first, expansions: 1024}

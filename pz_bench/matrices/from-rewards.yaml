@@ -1,5 +1,5 @@
 # Learning from rewards alone: no row has seen a demonstration. About five CPU-hours. One column:
-#   pz-bench run --matrix from-rewards -a priorzero,random -e pz/BabyAI-v0 --seeds 31
+#   pz-bench run --matrix from-rewards -a planner,random -e pz/BabyAI-v0 --seeds 31
 # The rows of SmolLM2 download it (270 MB), and add about five CPU-hours. To leave them out:
 #   --set 'exclude=[{row_label: "SmolLM2*"}, {row_label: "*taught"}]'
 # It needs minigrid, ScienceWorld with Java, and: pz-envs data get alfworld alfred webshop
@@ -8,22 +8,22 @@ name: from-rewards
 title: Learning from rewards alone
 question: What do the methods learn without a demonstration?
 answer: >-
-  PriorZero's warm start, a linear policy, wins {warm start alone @ ALFWorld unseen} % of ALFWorld's
+  The planner's warm start, a linear policy, wins {warm start alone @ ALFWorld unseen} % of ALFWorld's
   unseen games with templated goals, and {warm start alone @ ALFWorld, human goals} % with human ones.
   In WebShop it wins {warm start alone @ WebShop-1000} %, but {warm start alone @ WebShop-1000, new
   products} % with new products, where a hand rule wins {WebShop's rule @ WebShop-1000, new
-  products} %. With commands for experiments and the simplifications "easy", PriorZero scores
-  {priorzero @ ScienceWorld, experiments} % in ScienceWorld. The search earns
-  points only in Sokoban: {priorzero @ Sokoban 6×6} % won, and {no search @ Sokoban 6×6} % without it.
+  products} %. With commands for experiments and the simplifications "easy", the planner scores
+  {planner @ ScienceWorld, experiments} % in ScienceWorld. The search earns
+  points only in Sokoban: {planner @ Sokoban 6×6} % won, and {no search @ Sokoban 6×6} % without it.
 display_names:
-  priorzero: priorzero + warm start
+  planner: planner
   "WebShop's rule": hand rule
   ScienceWorld: ScienceWorld, short list
 by_success: [pz/WebShop-v0, pz/BabyAI-v0]
 tables:
   - title: Learning from rewards alone
     columns: [ALFWorld unseen, pz/WebShop-v0, ScienceWorld, Sokoban 6×6, BabyAI]
-    rows: [priorzero, no search, warm start alone, unizero, drrn, word-overlap rule, "WebShop's rule",
+    rows: [planner, no search, warm start alone, unizero, drrn, word-overlap rule, "WebShop's rule",
            random]
     training: true
     column_notes:
@@ -41,7 +41,7 @@ tables:
       Sokoban 6×6: 200 episodes in new rooms, one box, 15 turns.
       BabyAI: 180 missions of 18 levels, 20 turns.
     note: >-
-      Every pz row chooses among the listed commands. PriorZero has the preset recommended, and no
+      Every pz row chooses among the listed commands. The planner has its defaults, and no
       language model; its warm start and its world model of text are pz's additions to the paper.
       "no search" and "warm start alone" play the same run. The word-overlap rule is the warm start
       before it learns. Its features were designed on ALFWorld and WebShop, and the world model on
@@ -54,7 +54,7 @@ tables:
            "blind, 16", "blind, 64", "blind, 256", best-first, latent model]
     note: >-
       The number in a name is that of the simulations for a move. Blind search has no prior and no
-      value. All rows play the run priorzero, which is trained with best-first search. Only "latent
+      value. All rows play the run planner, which is trained with best-first search. Only "latent
       model" has its own run, with UniZero's world model.
   - title: A pretrained model, taught without demonstrations
     columns: [ALFWorld unseen, WebShop-1000]
@@ -64,7 +64,7 @@ tables:
     training: true
     note: >-
       SmolLM2-135M-Instruct plays alone, and sees no list of commands. "With list", and in GRPO, its
-      reply is restricted to the list. Its teacher is priorzero without a language model, in the
+      reply is restricted to the list. Its teacher is planner without a language model, in the
       same run. Most lessons come from a tutor, a linear policy fitted to hindsight labels.
       "SmolLM2's run" is the player that this run has chosen.
       Five invalid or repeated commands in a row end an episode. WebShop and the rows untaught, random
@@ -76,7 +76,7 @@ tables:
     omit_rows: [no search]
     note: >-
       The same games and runs, with one goal for each game by ALFRED's crowd workers. Training saw
-      only templates. The rows "restated" are examples/restating_agent.py: it gives PriorZero's run
+      only templates. The rows "restated" are examples/restating_agent.py: it gives the planner's run
       the nearest instruction of training, by a pretrained encoder or by letter trigrams. They have
       no rank, since each seed's agent is given another run as its setting. SmolLM2 plays the first
       50 games, and sees no list.
@@ -124,10 +124,10 @@ defaults:
   # Only the turn limit ends an episode.
   max_repeats: 50
   max_invalid_streak: 50
-  train: {preset: recommended, verdict_episodes: 0}
+  train: {verdict_episodes: 0}
 rows:
   - <<:
-      - &methods {label: "{algorithm}", algorithms: [priorzero, unizero, drrn, random]}
+      - &methods {label: "{algorithm}", algorithms: [planner, unizero, drrn, random]}
       - &alfworld
         column_label: ALFWorld unseen
         environments: [pz/ALFWorld-v0]
@@ -177,7 +177,7 @@ rows:
       - &babyai {column_label: BabyAI, environments: [pz/BabyAI-v0], episodes: 180, max_turns: 20}
   - <<: [&shop_rule {label: "WebShop's rule", algorithms: [webshop-rule]}, *shop]
   - {<<: [*shop_rule, *new_products], train: {}}
-  - <<: [&overlap {label: word-overlap rule, algorithms: [priorzero]}, *alfworld]
+  - <<: [&overlap {label: word-overlap rule, algorithms: [planner]}, *alfworld]
   - <<: [*overlap, *shop]
   - <<: [*overlap, *new_products]
   - <<: [*overlap, *science]
@@ -187,12 +187,12 @@ rows:
     label: latent model
     algorithms: [priorzero]
     agent_kwargs: {simulations: 16}
-    train: {language: none, world_model: latent, improve: {tree_share: 1.0}}
+    train: {variant: improve, improve: {tree_share: 1.0}}
   # A language model's turn is slow, so its episode also ends once it is stuck.
   - <<:
       - &smol
         label: SmolLM2 taught
-        algorithms: [priorzero]
+        algorithms: [planner]
         models: [HuggingFaceTB/SmolLM2-135M-Instruct]
         max_repeats: 5
         max_invalid_streak: 5
@@ -210,7 +210,7 @@ rows:
     players: [*teacher, {agent_kwargs: {choose: true}, label: "SmolLM2 taught, with list"}, *whole]
   # The runs above, which have seen only templates, play the human goals.
   - <<: [*methods, *alfworld]
-    algorithms: [priorzero]
+    algorithms: [planner]
     is_copy: true
     tests:
       - &human_test
@@ -227,10 +227,10 @@ rows:
         <<: *science
         column_label: ScienceWorld, experiments
         env_kwargs: {admissible_mode: experiments, simplifications: easy}
-    algorithms: [priorzero, random]
+    algorithms: [planner, random]
     skip_adjust: true
     # The engine is slow. Returns differ so much by task that a short run may see a false plateau.
-    train: {language: none, steps: 30, episodes_per_step: 30,
+    train: {steps: 30, episodes_per_step: 30,
             warm_start: {steps: 29, stop_early: false}}
   - <<: [*overlap, *experiments]
 adjust:
@@ -238,7 +238,7 @@ adjust:
   # The model is frozen, so the run's one step changes nothing that plays.
   - row_label: SmolLM2 untaught
     agent_kwargs: {mode: zeroshot, template: brief, max_new_tokens: 48, temperature: 0}
-    train: {world_model: text, steps: 1, language_learner: null, teaching: {trial: false}}
+    train: {steps: 1, language_learner: null, teaching: {trial: false}}
     players: [{agent_kwargs: {choose: true}, label: "SmolLM2 untaught, with list"}]
   - row_label: random weights taught
     agent_kwargs: {mode: zeroshot}
@@ -247,12 +247,11 @@ adjust:
   - row_label: SmolLM2 by GRPO
     agent_kwargs: {temperature: 0}
     train: {template: brief, choose: true, steps: 12, groups_per_step: 2, group_size: 4}
-  - <<: &priorzero {algorithm: priorzero, row_label: "{algorithm}"}
-    train: {language: none}
+  - <<: &planner {algorithm: planner, row_label: "{algorithm}"}
     players:
       - &alone {agent_kwargs: {mode: prior}, label: warm start alone}
       - &no_search {agent_kwargs: {simulations: 1}, label: no search}
-  - <<: *priorzero
+  - <<: *planner
     env: pz/Sokoban-v0
     players:
       - *alone
@@ -270,15 +269,15 @@ adjust:
   # The warm start takes no step, so the run's one episode changes nothing that plays.
   - row_label: word-overlap rule
     agent_kwargs: {mode: prior}
-    train: {language: none, steps: 1, episodes_per_step: 1, warm_start: {steps: 0}}
+    train: {steps: 1, episodes_per_step: 1, warm_start: {steps: 0}}
   # The budgets of the slow cells.
   - algorithm: drrn
     train: &budget {steps: 32, episodes_per_step: 20, turns_per_step: 0, eval_episodes: 0,
                     save_every: 16}
-  - {algorithm: unizero, train: {<<: *budget, warm_start: none}}
+  - {algorithm: unizero, train: *budget}
   - {algorithm: drrn, env: pz/ALFWorld-v0, train: {steps: 16}}
   - {algorithm: unizero, env: pz/ALFWorld-v0, train: {steps: 16}}
   - {row_label: "{algorithm}", env: pz/ScienceWorld-v0, train: {steps: 8}}
-  - <<: *priorzero
+  - <<: *planner
     env: pz/ScienceWorld-v0
     train: {steps: 32, episodes_per_step: 20, warm_start: {steps: 26}}

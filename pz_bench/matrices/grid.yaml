@@ -83,7 +83,7 @@ controls: [prior alone, hand rule, taught model alone, frozen prior, "frozen pri
            "grpo, 320 episodes", go-explore]
 defaults:
   as_run: false # the published table was played by this matrix's own settings
-  train: {preset: "recommended,grid", verdict_episodes: 0}
+  train: {preset: grid, verdict_episodes: 0}
 rows:
   - <<: &zork
       label: "{algorithm}"
@@ -189,6 +189,12 @@ rows:
 # This rule scores commands, which a chat API cannot do.
 exclude: [{algorithm: hand-rule, model: "openai:*"}]
 adjust:
+  # The budgets of the games with long episodes.
+  - {algorithm: &rl "[gor]*", env: pz/ALFWorld-v0, train: {steps: 16, groups_per_step: 5, group_size: 4}}
+  - {algorithm: *rl, env: pz/WebShop-v0, row_label: "{algorithm}", train: {steps: 12, groups_per_step: 8}}
+  - {algorithm: *rl, env: "pz/ScienceWorld*", train: {steps: 12, groups_per_step: 4, group_size: 4}}
+  - {algorithm: *rl, env: pz/Zork1-v0, train: {group_size: 4}}
+  - {algorithm: "*zero*", env: "pz/ScienceWorld*", train: {steps: 12, episodes_per_step: 16}}
   # In a fixed game, `recommended` for a CPU freezes priorzero's prior.
   - {algorithm: priorzero, env: pz/Zork1-v0, players: *parts}
   # A served prior is frozen everywhere, so the rows priorzero and frozen prior become one.

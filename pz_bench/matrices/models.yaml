@@ -6,9 +6,9 @@ name: models
 title: Five methods on two pretrained models
 question: Which methods turn a pretrained model's knowledge into wins on new words?
 answer: >-
-  With SmolLM2-135M, PriorZero wins {? priorzero · 135M @ Crates} % of Crates and {? priorzero · 135M
-  @ Opposite} % of Opposite. PriorZero without a model wins {priorzero · no model @ Crates} % of
-  Crates and {priorzero · no model @ Opposite} % of Opposite.
+  With SmolLM2-135M, the planner wins {? planner · 135M @ Crates} % of Crates and {? planner · 135M
+  @ Opposite} % of Opposite. The planner without a model wins {planner · no model @ Crates} % of
+  Crates and {planner · no model @ Opposite} % of Opposite.
   GRPO, OPMD, RAFT and R3L, with fewer episodes, win {grpo · 135M | opmd ·
   135M | raft · 135M | r3l · 135M @ Crates} and {grpo · 135M | opmd · 135M | raft · 135M | r3l · 135M
   @ Opposite} %, and the untrained model {untrained · 135M @ Crates} and {untrained · 135M @ Opposite}
@@ -18,9 +18,9 @@ by_success: &games ["pz_bench.word_games:Crates", "pz_bench.word_games:Opposite"
 tables:
   - title: Two games with new words
     columns: [Crates, Opposite]
-    rows: [priorzero · 135M, grpo · 135M, opmd · 135M, raft · 135M, r3l · 135M, untrained · 135M,
-           priorzero · 360M, grpo · 360M, opmd · 360M, raft · 360M, r3l · 360M, untrained · 360M,
-           priorzero · no model, priorzero · random weights, random]
+    rows: [planner · 135M, grpo · 135M, opmd · 135M, raft · 135M, r3l · 135M, untrained · 135M,
+           planner · 360M, grpo · 360M, opmd · 360M, raft · 360M, r3l · 360M, untrained · 360M,
+           planner · no model, planner · random weights, random]
     training: true
     column_notes:
       Crates: >-
@@ -28,12 +28,12 @@ tables:
         what. Training has 60 words, and the test 36 others.
       Opposite: >-
         Choose a word's antonym among four. Training has 36 words, and the test 22 others. The
-        untrained 360M already won all of PriorZero's trial tasks, so PriorZero did not teach it.
+        untrained 360M already won all of the planner's trial tasks, so the planner did not teach it.
     note: >-
       The games were written for pz, and have one turn. A seed plays 100 test episodes, so words
       recur, and the intervals hold only for these words. The models are SmolLM2-Instruct; 135M has
-      three seeds, and 360M one. The budgets are small and unequal, and ranks ignore them. PriorZero
-      has the preset recommended: its warm start learns the training words, and then teaches the
+      three seeds, and 360M one. The budgets are small and unequal, and ranks ignore them. The planner
+      has its defaults: its warm start learns the training words, and then teaches the
       model. The other four train the top eight layers, without a KL term, and choose among the
       listed commands. They take 32 steps of 48 episodes in Crates, and eight in Opposite. Their
       rate and temperature were chosen on the dev words, at 135M; the teaching was tuned on both
@@ -44,19 +44,19 @@ tables:
     training: true
     note: >-
       These are the cells of from-rewards: 134 games, 50 turns, and no demonstration. SmolLM2-135M
-      plays alone, and sees no list of commands. Its teacher is PriorZero without a language model,
+      plays alone, and sees no list of commands. Its teacher is the planner without a language model,
       in the same run. Most lessons come from a tutor, a linear policy fitted to hindsight labels.
-  - title: The players of PriorZero's runs
+  - title: The players of the planner's runs
     folded: true
     columns: [Crates, Opposite]
-    rows: [priorzero · 135M, taught model · 135M, teacher · 135M,
-           priorzero · 360M, taught model · 360M, teacher · 360M,
-           priorzero · random weights, taught model · random weights]
+    rows: [planner · 135M, taught model · 135M, teacher · 135M,
+           planner · 360M, taught model · 360M, teacher · 360M,
+           planner · random weights, taught model · random weights]
     note: >-
       A run chooses its agent on training tasks. Here its taught model and its teacher also play
       alone. The random weights are those of a 135M network, taught for two steps.
 seeds: [51, 52, 53]
-controls: [priorzero · no model, priorzero · random weights, taught model · 135M, teacher · 135M,
+controls: [planner · no model, planner · random weights, taught model · 135M, teacher · 135M,
            taught model · 360M, teacher · 360M, taught model · random weights, "SmolLM2's teacher"]
 defaults:
   as_run: false # the published table was played by this matrix's own settings
@@ -74,33 +74,33 @@ rows:
     label: "{algorithm} · 360M"
   - &untrained {<<: *learners, label: untrained · 135M, algorithms: [zeroshot], train: {}}
   - {<<: [*large, *untrained], label: untrained · 360M}
-  - &priorzero
+  - &planner
     <<: *words
-    label: priorzero · 135M
-    algorithms: [priorzero]
+    label: planner · 135M
+    algorithms: [planner]
     models: *small
-    train: &recommended {preset: recommended, verdict_episodes: 0}
+    train: &taught {verdict_episodes: 0}
     players:
       - {agent_kwargs: {mode: llm}, label: taught model · 135M}
       - {agent_kwargs: {mode: teacher}, label: teacher · 135M}
-  - <<: [*large, *priorzero]
-    label: priorzero · 360M
-    train: {<<: *recommended, language_learner: {learning_rate: 1.0e-3}} # that of 135M
+  - <<: [*large, *planner]
+    label: planner · 360M
+    train: {<<: *taught, language_learner: {learning_rate: 1.0e-3}} # that of 135M
     players:
       - {agent_kwargs: {mode: llm}, label: taught model · 360M}
       - {agent_kwargs: {mode: teacher}, label: teacher · 360M}
-  - <<: *priorzero
-    label: priorzero · random weights
-    train: {<<: *recommended, teaching: {random_weights: true, steps: 2}}
+  - <<: *planner
+    label: planner · random weights
+    train: {<<: *taught, teaching: {random_weights: true, steps: 2}}
     players: [{agent_kwargs: {mode: llm}, label: taught model · random weights}]
   - <<: *words
-    label: priorzero · no model
-    algorithms: [priorzero]
-    train: {<<: *recommended, language: none}
+    label: planner · no model
+    algorithms: [planner]
+    train: *taught
   - {<<: *words, label: random, algorithms: [random]}
   - label: SmolLM2 taught
     column_label: ALFWorld unseen
-    algorithms: [priorzero]
+    algorithms: [planner]
     models: *small
     environments: [pz/ALFWorld-v0]
     env_kwargs: {split: valid_unseen}
@@ -110,7 +110,7 @@ rows:
     max_repeats: 5
     max_invalid_streak: 5
     agent_kwargs: {mode: zeroshot}
-    train: {<<: *recommended, env_kwargs: {}}
+    train: {<<: *taught, env_kwargs: {}}
     players: [{agent_kwargs: {mode: teacher}, label: "SmolLM2's teacher"}]
 adjust:
   - {env: "*:Crates", column_label: Crates}

@@ -57,7 +57,7 @@ rows:
     label: no prior
     algorithms: [planner]
     models: []
-    train: {steps: 8, save_every: 100}
+    train: {warm_start: none, steps: 8, save_every: 100}
   - &random {<<: *alone, label: random, algorithms: [random], seeds: [0, 1, 2], train: {}}
 
   - <<:
@@ -81,7 +81,7 @@ rows:
     max_turns: 15
     max_repeats: 50
     max_invalid_streak: 10
-    train: {save_every: 100}
+    train: {warm_start: none, save_every: 100}
   - <<: *rooms
     label: pretrained prior
     algorithms: [priorzero-planner]

@@ -5,7 +5,7 @@ title: Quickstart
 include: small-grid
 question: What do one or two minutes of training on a CPU change?
 answer: >-
-  From rewards alone, PriorZero learns to win {? priorzero @ Sokoban 6×6} % of Sokoban levels in new
+  From rewards alone, the planner with a warm start learns to win {? warm planner @ Sokoban 6×6} % of Sokoban levels in new
   rooms, and {? no search @ Sokoban 6×6} % with its search off. In the households, the small language
   model mini wins {zeroshot @ Generated households} % of the tasks.
   After training, PriorZero wins {priorzero @ Generated households} % with it, and GRPO {grpo @
@@ -18,7 +18,7 @@ tables:
     columns: [Sokoban 6×6]
     training: true
     note: >-
-      PriorZero has no demonstration and no language model here. It learns a model of the game's
+      The planner has no demonstration and no language model. It learns a model of the game's
       text, and searches it with 64 simulations a move. A control plays the same run with less
       search, or none. No room of these levels was in the training.
   - title: PriorZero, GRPO and their initial model
@@ -26,7 +26,7 @@ tables:
     training: true
     note: >-
       zeroshot is mini, a language model of 1 M parameters that has imitated an expert in other
-      households. Both methods start from it. PriorZero has the preset recommended: it learns heads
+      households. Both methods start from it. PriorZero learns heads
       on top of the model, and teaches it. Where it searched, its search steps are given.
       With so few tasks, a gap of 20 points is within noise.
       The table grid has ALFWorld's own games, and more controls.
@@ -47,7 +47,7 @@ rows:
     column_label: Sokoban 6×6
     algorithms: [planner]
     environments: [pz/Sokoban-v0]
-    train: {save_every: 100}
+    train: {warm_start: none, save_every: 100}
     players: [{agent_kwargs: {search: none}, label: "planner, search switched off"}]
   - &grpo
     algorithms: [grpo, zeroshot]
@@ -60,7 +60,7 @@ rows:
     models: [mini]
     environments: [pz/NumberLine-v0]
     label: priorzero
-    train: &recommended {preset: recommended, steps: 8, save_every: 100, verdict_episodes: 0}
+    train: &improve {variant: improve, steps: 8, save_every: 100, verdict_episodes: 0}
   - algorithms: [unizero]
     environments: [pz/NumberLine-v0]
     train: {preset: cpu, steps: 4, turns_per_step: 300, slots: 20, replay_ratio: 0.2,
@@ -80,13 +80,13 @@ rows:
     models: [mini]
     environments: [pz/ALFWorld-v0]
     label: priorzero
-    train: *recommended
+    train: *improve
   # The warm start cannot read a board, so it gets few of the steps.
-  - label: priorzero
-    algorithms: [priorzero]
+  - label: warm planner
+    algorithms: [planner]
     environments: [pz/Sokoban-v0]
     agent_kwargs: {simulations: 64}
-    train: {<<: *recommended, steps: 24, world_model: text, warm_start: {steps: 4}}
+    train: {steps: 24, warm_start: {steps: 4}, save_every: 100, verdict_episodes: 0}
     players:
       - {agent_kwargs: {simulations: 1}, label: no search}
       - {agent_kwargs: {simulations: 8}, label: 8 simulations}

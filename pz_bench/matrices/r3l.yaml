@@ -4,7 +4,7 @@
 name: r3l
 title: R3L and its baselines
 defaults:
-  train: {learning_rate: 1.0e-6}
+  train: {preset: none, learning_rate: 1.0e-6}
 rows:
   - environments: [pz/ALFWorld-v0]
     presets: r3l-study,r3l-alfworld
@@ -35,8 +35,8 @@ rows:
     agent_kwargs: {max_new_tokens: 4096}
 adjust:
   - {model: "Qwen/*", agent_kwargs: {temperature: 0.4}, best: true}
-  - {model: "Qwen/*-1.5B*", train: {preset: 8x80gb-1.5b}}
-  - {model: "Qwen/*-7B*", train: {preset: 8x80gb-7b}}
+  - {model: "Qwen/*-1.5B*", train: {preset: "none,8x80gb-1.5b"}}
+  - {model: "Qwen/*-7B*", train: {preset: "none,8x80gb-7b"}}
   - model: "Qwen/*"
     env: pz/DAPOMath-v0
     tests:
@@ -63,7 +63,8 @@ adjust:
     episodes: 128
     env_kwargs: *small
     agent_kwargs: {max_new_tokens: 16, temperature: 0.4}
-    sft: {preset: sft, steps: 40, groups_per_step: 8, max_tokens_per_microbatch: 2048}
+    sft: {preset: "none,sft", steps: 40, groups_per_step: 8, learning_rate: 4.0e-4,
+          max_tokens_per_microbatch: 2048}
     train: {steps: 10, groups_per_step: 6, group_size: 6, learning_rate: 5.0e-5, schedule: linear,
             warmup_updates: 2, max_new_tokens: 16, max_tokens_per_microbatch: 2048}
   # These write no readable report: the expert says where to retry, which the metrics tell apart.

@@ -79,7 +79,7 @@ rows:
   - <<: [*priorzero, *science]
     train: &few {<<: *short, steps: 2, episodes_per_step: 12, slots: 12}
   - <<: [&unizero {algorithms: [unizero], models: []}, *priorzero, *science]
-    train: {<<: *few, warm_start: none}
+    train: *few
   - <<:
       - *rl
       - &alfworld
@@ -93,7 +93,7 @@ rows:
     agent_kwargs: *whole
     train: {<<: *short, steps: 3, groups_per_step: 3}
   - {<<: [*priorzero, *alfworld], train: *few}
-  - {<<: [*unizero, *priorzero, *alfworld], train: {<<: *few, warm_start: none}}
+  - {<<: [*unizero, *priorzero, *alfworld], train: *few}
   - <<:
       - *rl
       - &zork

@@ -6,7 +6,7 @@ title: Starter
 include: small-grid
 question: What does a short training change?
 answer: >-
-  From rewards alone, PriorZero learns to win {? priorzero @ Sokoban 5×5} % of 5×5 Sokoban levels,
+  From rewards alone, the planner with a warm start learns to win {? warm planner @ Sokoban 5×5} % of 5×5 Sokoban levels,
   and UniZero {? unizero @ Sokoban 5×5} %. The planner wins {planner @ Sokoban 6×6} % of 6×6 levels,
   and {planner without search @ Sokoban 6×6} % without its search.
   GRPO takes the small language model mini from {zeroshot @ Generated
@@ -14,7 +14,7 @@ answer: >-
   has {grpo-shuffled @ Generated households} %.
 seeds: [0]
 defaults: {episodes: 40}
-controls: [planner without search, priorzero without search]
+controls: [planner without search, warm planner without search]
 rows:
   # `mini` never saw Sokoban, and GRPO cannot teach it. The matrix `study` has a start for that.
   - &language
@@ -42,7 +42,7 @@ rows:
     label: planner
     algorithms: [planner]
     environments: [pz/NumberLine-v0]
-    train: {steps: 8, save_every: 100}
+    train: {warm_start: none, steps: 8, save_every: 100}
   - <<:
       - &small
         column_label: Sokoban 5×5
@@ -60,20 +60,20 @@ rows:
         env_kwargs: {size: 6, boxes: 1}
         max_turns: 15
       - *references
-  - {<<: [*large, *planner], train: &planning {steps: 12, save_every: 100}}
+  - {<<: [*large, *planner], train: &planning {warm_start: none, steps: 12, save_every: 100}}
   - {<<: [*large, *planner], label: planner without search, train: {<<: *planning, search: none}}
   - <<: *small
-    label: priorzero
+    label: warm planner
     skip_adjust: true
-    algorithms: [priorzero]
-    train: {preset: recommended, steps: 10, world_model: text, warm_start: {steps: 2},
+    algorithms: [planner]
+    train: {preset: recommended, steps: 10, warm_start: {steps: 2},
             verdict_episodes: 0}
-    players: [{agent_kwargs: {simulations: 1}, label: priorzero without search}]
+    players: [{agent_kwargs: {simulations: 1}, label: warm planner without search}]
   - <<: *small
     label: unizero
     skip_adjust: true
     algorithms: [unizero]
-    train: {preset: recommended, steps: 20, warm_start: none, save_every: 100, verdict_episodes: 0}
+    train: {preset: recommended, steps: 20, save_every: 100, verdict_episodes: 0}
 adjust:
   - env: pz/ALFWorld-v0
     env_kwargs: {source: generated, task_types: pick_and_place_simple}

@@ -65,6 +65,7 @@ rows:
     max_turns: 15
     agent_kwargs: {temperature: 0.4, max_new_tokens: 512}
     train:
+      preset: none
       steps: 150
       groups_per_step: 16
       group_size: 8
@@ -127,8 +128,8 @@ rows:
 adjust:
   - {algorithm: templated, label: "untrained · {model}"}
   - {algorithm: gigpo, train: {options: {scale: none}}} # the paper's "w/o std"
-  - {model: "Qwen/*-1.5B*", train: {preset: 8x80gb-1.5b, fit_gpus: true}}
-  - {model: "Qwen/*-7B*", train: {preset: 8x80gb-7b, fit_gpus: true}}
+  - {model: "Qwen/*-1.5B*", train: {preset: "none,8x80gb-1.5b", fit_gpus: true}}
+  - {model: "Qwen/*-7B*", train: {preset: "none,8x80gb-7b", fit_gpus: true}}
   # The bundled model only shows that everything runs. It knows no tags, so a bare command has the form.
   - model: mini-shop
     seeds: [0, 1]

@@ -15,9 +15,9 @@ from typing import Any
 import pydantic
 
 from pz_agents.algorithms import TRAINERS, is_algorithm, load_algorithm, short_name
+from pz_agents.config import merge_settings
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.loading import complete_name, load_object
-from pz_agents.training.configure.presets import merge_settings
 from pz_bench.cell import CellSettings, CellSpec, check_algorithm, uses_model
 from pz_bench.cell.contents import locate
 from pz_bench.cell.outputs import note_import_writes

@@ -13,17 +13,10 @@ from dataclasses import replace
 from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
-from pz_agents.config import parse_settings
+from pz_agents.config import merge_settings, parse_settings
 from pz_agents.methods import LEARN, has_prior
 from pz_agents.models import KINDS
 from pz_agents.sdk.loading import complete_name, is_run, load_object
-from pz_agents.training.configure.presets import (
-    merge_settings,
-    names_auto,
-    names_computed,
-    names_recommended,
-)
-from pz_agents.training.configure.recommended import list_machine_choices
 from pz_bench.cell import (
     CellSettings,
     CellSpec,
@@ -39,6 +32,7 @@ from pz_bench.cell import (
 from pz_bench.cell.contents import full_path, locate
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.cell.spec import Filled
+from pz_bench.cell.training import CHOSEN
 from pz_bench.matrix.as_run import follow_runs
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_row, excludes_env, match_environments
@@ -65,6 +59,7 @@ _MAX_CELLS = 100_000
 """The most cells of one matrix, counted before `exclude` takes any away."""
 
 _LIMITS = ("episodes", *(name for name in CellSettings.model_fields if name.startswith("max_")))
+_PROBING_RULES = ("this_machine", "reply_format", "run_size", "learning_rate")
 _TAKEN_FROM_RUNS = frozenset({"seeds", "env_kwargs"})
 
 
@@ -339,7 +334,7 @@ def _expand_row(
                 if trained and "max_turns" in given:
                     spec = _train_with_turn_limit(spec)
                 if trained:
-                    spec = _write_out_computed(spec)
+                    spec = _write_out_choices(spec)
                 spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
                 unwritten = _TAKEN_FROM_RUNS - {*given, *matrix.model_fields_set}
                 spec = spec._with_filled(replace(spec._filled, unwritten=unwritten))
@@ -503,32 +498,24 @@ def _drop_foreign_options(train: Mapping[str, Any], algorithm: str) -> Mapping[s
 def _train_with_turn_limit(spec: CellSpec) -> CellSpec:
     """Return ``spec`` trained with the cell's turn limit, unless its training has its own."""
     for key in ("sft", "train") if spec.sft else ("train",):
-        given, stage = getattr(spec, key), spec.start if key == "sft" else spec
-        if "max_turns" in given:
-            continue
-        settings = training_settings(stage)
-        further = (getattr(share, "max_turns", None) for share in getattr(settings, "envs", ()))
-        if settings.max_turns != spec.max_turns or any(further) or names_computed(settings.preset):
-            spec = spec.model_copy(update={key: {**given, "max_turns": spec.max_turns}})
+        given = getattr(spec, key)
+        spec = spec.model_copy(update={key: {"max_turns": spec.max_turns, **given}})
     return spec
 
 
-def _write_out_computed(spec: CellSpec) -> CellSpec:
-    """Return ``spec`` with a computed preset's choices in it, so that all machines agree."""
+def _write_out_choices(spec: CellSpec) -> CellSpec:
+    """Return ``spec`` with the choices that depend on this machine, so that all machines agree."""
     for key in ("sft", "train") if spec.sft else ("train",):
-        given = getattr(spec, key)
-        if names_auto(given.get("preset")) and spec.model is not None:
-            settings = training_settings(spec.start if key == "sft" else spec)
-            chosen = settings.model_dump(
-                mode="json", include={*settings.auto_chosen, "auto_chosen"}
-            )
-            spec = spec.model_copy(update={key: {**given, **chosen}})
-        elif names_auto(given.get("preset")):
-            spec = spec.model_copy(update={"algorithm": training_settings(spec).algorithm})
-        elif names_recommended(given.get("preset")):
-            settings = training_settings(spec.start if key == "sft" else spec)
-            chosen = settings.model_dump(mode="json", include=list_machine_choices(settings))
-            spec = spec.model_copy(update={key: {**given, **chosen}})
+        settings = training_settings(spec.start if key == "sft" else spec)
+        origins = {name: settings.origin_of(name) for name in type(settings).model_fields}
+        names = [
+            name
+            for name, origin in origins.items()
+            if origin.kind == "rule" and (origin.name in _PROBING_RULES or name == "text_encoder")
+        ]
+        if names:
+            chosen = {**settings.model_dump(mode="json", include=set(names)), CHOSEN: names}
+            spec = spec.model_copy(update={key: {**getattr(spec, key), **chosen}})
     return spec
 
 

@@ -10,9 +10,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents.config import parse_settings
+from pz_agents.config import merge_settings, parse_settings
 from pz_agents.config.files import SUFFIXES, read_settings_file, read_settings_value
-from pz_agents.training.configure.presets import merge_settings
 from pz_bench.matrix.inclusion import include_matrix, remove_matrix
 from pz_bench.matrix.paths import resolve_paths
 from pz_bench.matrix.schema import Matrix, Row

@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 from pz_agents.algorithms import is_algorithm
-from pz_agents.training.configure.presets import (
-    RECOMMENDED,
-    merge_presets,
-    names_recommended,
-    preset_names,
-)
+from pz_agents.config.origins import merge_sources
+from pz_agents.settings.presets import NONE, list_presets, split_names
 from pz_bench.cell import CellSettings
 
 
@@ -24,14 +20,15 @@ def write_out_presets(text: str, algorithm: str, env: str) -> CellSettings:
     if not text:
         return CellSettings()
     trains = is_algorithm(algorithm)
-    given = {"env": env, "algorithm": algorithm} if trains else {"env": env}
-    values = merge_presets(preset_names(text), given=given)
+    values = merge_sources(
+        list_presets({"preset": text, "env": env}, algorithm if trains else "grpo")
+    ).values
     cell = {"env_kwargs": values.pop("env_kwargs", None)}
     if values.get("env", env) == env:
         cell["max_turns"] = values.get("max_turns")
     if trains:
         decided = ("algorithm", "env", "model")
         cell["train"] = {name: value for name, value in values.items() if name not in decided}
-    if names_recommended(text):
-        cell["train"] = {**(cell.get("train") or {}), "preset": RECOMMENDED}
+    if NONE in split_names(text):
+        cell["train"] = {**(cell.get("train") or {}), "preset": NONE}
     return CellSettings.model_validate(cell)

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.models.transport import drop_transport, is_equivalent
+from pz_agents.settings.earlier_runs import read_settings
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import read_settings
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
 from pz_bench.cell.changes import CHANGES, find_change, find_corrections, is_before

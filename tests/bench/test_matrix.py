@@ -1,6 +1,6 @@
 import pytest
 
-from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.settings.report import list_remarks
 from pz_bench import matrix
 from pz_bench.cell import training_settings
 from pz_bench.matrix import Matrix, expand, load_matrix

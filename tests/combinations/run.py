@@ -34,7 +34,7 @@ from strict_server import StrictServer
 
 import pz_agents
 from pz_agents.commands.start_check import check_start
-from pz_agents.training.configure.loading import settings_of
+from pz_agents.training.run import settings_of
 from pz_bench.matrix import Matrix, expand
 from pz_bench.runner.refusals import explain_refusal
 from pz_envs.errors import ConfigError

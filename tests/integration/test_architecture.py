@@ -20,7 +20,7 @@ LAYERS = (
     "runtime config cpu errors interrupt methods types _event_loop _interleave _user_code",
     "sdk prompting rollout models serving protocols migrate",
     "algorithms data policy_records",
-    "training learner cluster",
+    "training settings learner cluster",
     "llm_rl experience",
     "search worldmodel acting",
     "unizero planner go_explore",
@@ -116,13 +116,6 @@ def test_files_import_each_other_in_no_circle():
     assert order.index("pz_agents.learner.updater") < order.index("pz_agents.llm_rl.trainer")
 
 
-def test_at_most_two_files_merge_presets():
-    callers = [
-        path for path in SOURCES if re.search(r"(?<!def )\bmerge_presets\(", path.read_text())
-    ]
-    assert len(callers) <= 2, callers
-
-
 @pytest.mark.parametrize("package", ["pz_agents", "pz_bench"])
 def test_a_package_has_few_files_at_its_top(package):
     assert len({path.stem for path in (ROOT / package).glob("*.py")} - {"migrate"}) <= 12
@@ -136,8 +129,8 @@ MIGRATION_IMPORTERS = {
         pz_agents/planner/policy.py pz_agents/policy_records/play.py
         pz_agents/policy_records/runs.py
         pz_agents/priorzero/language.py pz_agents/priorzero/ppo/learner.py
-        pz_agents/rollout/store.py pz_agents/sdk/stored_objects.py
-        pz_agents/training/_run_files.py pz_agents/training/configure/presets.py
+        pz_agents/settings/given.py pz_agents/rollout/store.py pz_agents/sdk/stored_objects.py
+        pz_agents/training/_run_files.py pz_agents/training/resuming.py
         pz_agents/training/verdict/__init__.py pz_agents/training/weights_once.py
         pz_agents/unizero/replay_files.py pz_bench/migrate.py
     """,

@@ -7,8 +7,8 @@ from dataclasses import fields
 import pytest
 
 from pz_agents.migrate import upgrade_observations, upgrade_settings
-from pz_agents.training.configure.loading import build_settings
-from pz_agents.training.configure.presets import read_config
+from pz_agents.settings import resolve
+from pz_agents.settings.given import read_config
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import state_text
 from pz_envs import Outcome
@@ -19,11 +19,11 @@ LINE = "pz/NumberLine-v0"
 
 def test_a_run_from_an_old_policy_reads_rooms_as_that_did(tmp_path):
     given = {"algorithm": "unizero", "env": LINE, "preset": "exploring"}
-    stored = build_settings(given, "a test").resolved()
+    stored = resolve(given, "a test").resolved()
     del stored["old_rooms"]
     (tmp_path / "config.json").write_text(json.dumps({**stored, FORMAT_KEY: 6}))
     (tmp_path / "policy").mkdir()
-    assert build_settings(given, "a test", from_run=tmp_path).old_rooms
+    assert resolve(given, "a test", from_run=tmp_path).old_rooms
 
 
 @pytest.mark.parametrize(
@@ -94,10 +94,10 @@ def test_stored_settings_get_todays_names(version, stored, today):
 
 
 def test_old_config_starts_a_new_run(tmp_path):
-    today = build_settings({"algorithm": "r3l", "env": LINE}, "a test").resolved()
+    today = resolve({"algorithm": "r3l", "env": LINE}, "a test").resolved()
     stored = today | {FORMAT_KEY: 12, "options": today["options"] | {"defaults": "released"}}
     (path := tmp_path / "config.json").write_text(json.dumps(stored))
-    assert build_settings(read_config(path), "a test").resolved() == today
+    assert resolve(read_config(path), "a test").resolved() == today
 
 
 @pytest.mark.parametrize("instruction", [None, "Win."])

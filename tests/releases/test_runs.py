@@ -19,10 +19,10 @@ from stored_samples import list_formats
 from pz_agents.acting import policy_files
 from pz_agents.acting.actor import BaseActor
 from pz_agents.algorithms import load_trainer
+from pz_agents.config.origins import DEFAULT
+from pz_agents.settings.earlier_runs import read_settings
+from pz_agents.settings.given import read_config
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import read_settings
-from pz_agents.training.configure.origins import DEFAULT
-from pz_agents.training.configure.presets import read_config
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import train

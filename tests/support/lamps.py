@@ -5,7 +5,7 @@ import numpy as np
 from pz_agents.acting.root_prior import ActionScores, LearningPrior
 from pz_agents.config import merge_settings
 from pz_agents.priorzero.prior import LanguagePrior
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.unizero.root import RootPolicy
 from pz_agents.worldmodel.texts import Encoder
 from pz_envs.textenv import Outcome, TextEnv
@@ -129,13 +129,12 @@ def one_weight(turn):
 
 
 def recommended(**changes):
-    """Return the preset `recommended` with a small world model."""
+    """Return the variant `improve` with a small world model."""
     given = {
         "algorithm": "priorzero",
-        "preset": "recommended",
+        "variant": "improve",
         "env": f"{__name__}:Lamps",
         "reader": "hidden",
-        "warm_start": "none",
         "steps": 2,
         "episodes_per_step": 6,
         "max_turns": 4,
@@ -144,14 +143,13 @@ def recommended(**changes):
         "network": {"embed": 16, "heads": 2, "buckets": 64},
         "learner": {"batch_windows": 4},
     }
-    return build_settings(given | changes, "the test")
+    return resolve(given | changes, "the test")
 
 
 def taught(**changes):
     """Return a short run in which the warm start teaches `mini`."""
     given = {
-        "algorithm": "priorzero",
-        "preset": "recommended",
+        "algorithm": "planner",
         "env": f"{__name__}:Lamps",
         "language": {"model": "mini"},
         "steps": 7,
@@ -162,7 +160,7 @@ def taught(**changes):
         "verdict_episodes": 0,
         **{"width": 8, "layers": 1, "updates": 1, "search": "none"},
     }
-    return build_settings(merge_settings(given, changes), "the test")
+    return resolve(merge_settings(given, changes), "the test")
 
 
 def tutored(**changes):

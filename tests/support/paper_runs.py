@@ -13,8 +13,7 @@ from safetensors.torch import load_file
 
 from pz_agents.config import merge_settings
 from pz_agents.runtime._ray_start import keep_ray_private
-from pz_agents.training.configure.loading import settings_of
-from pz_agents.training.run import train
+from pz_agents.training.run import settings_of, train
 from tests.support.house import HOUSE
 
 

@@ -11,7 +11,7 @@ from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory.footprint import Footprint, PromptTokens, size_text, workload_of
 from pz_agents.learner.memory.plan import Plan, plan_memory
 from pz_agents.runtime._gpus import Machine
-from pz_agents.training.configure.presets import layers, merge_presets
+from pz_agents.settings.presets import list_names, read_preset
 from pz_agents.training.settings import (
     RunSettings,
     TrainSettings,
@@ -87,7 +87,6 @@ def _placements(settings: Any, machine: Machine) -> list[dict[str, Any]]:
         engines = ranks if settings.colocate_all else min(settings.engines, machine.gpus - ranks)
         wanted = {"learner_ranks": ranks, "engines": engines}
         changes.append({key: value for key, value in wanted.items() if value != now[key]})
-    # Named again, because a preset for 8 GPUs stops sharing them once it is given numbers.
     shared = {**now, "colocate_all": True} if settings.colocate_all else {}
     return [shared | change for change in changes if change]
 
@@ -146,10 +145,9 @@ def fitting_presets(
     settings: RunSettings, machine: Machine, prompts: PromptTokens | None = None
 ) -> list[str]:
     """Return the presets for GPUs with which every row fits, in place of the run's own."""
-    given = {"algorithm": workload_of(settings).training.algorithm}
-    presets = {
-        name: merge_presets([name], given=given) for name in layers()["hardware"] if name != "cpu"
-    }
+    algorithm = workload_of(settings).training.algorithm
+    for_gpus = (name for name in list_names(algorithm) if name.startswith(("gpu", "8x")))
+    presets = {name: read_preset(name, algorithm) for name in for_gpus if "split" not in name}
     keys = {"colocate_all"}.union(*presets.values())
     usual = {key: TrainSettings.model_fields[key].default for key in keys}
     names, fitting = workload_of(settings).names, []

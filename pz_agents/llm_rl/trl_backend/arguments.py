@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms import load_algorithm
+from pz_agents.config.origins import flatten_settings
 from pz_agents.prompting.reflect_retry import RetryOptions
-from pz_agents.training.configure.origins import flatten_settings
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.seeding import derive_seed

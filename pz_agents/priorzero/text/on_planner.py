@@ -61,8 +61,6 @@ from pz_agents.priorzero.text.trial import MAX_TASKS, TASKS
 from pz_agents.search.mcts import softmax
 from pz_agents.search.tree import Floats
 from pz_agents.training._run_files import read_json
-from pz_agents.training.configure.cases import TRIALS
-from pz_agents.training.configure.presets import split_names
 from pz_agents.training.settings import FleetSettings, RankSettings, TrainSettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
@@ -92,6 +90,9 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
 
     algorithm: str = "priorzero-planner"
     """The training algorithm."""
+
+    variant: Literal["plain", "text"] = "plain"
+    """`text`: the defaults are those of `priorzero` for new tasks that its model does not know."""
 
     world_model: Literal["text"] = "text"
     """The planner's world model of `text`. With `latent`, `priorzero` takes UniZero's."""
@@ -137,11 +138,6 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         return self.warm_start is not None or self.search == "mcts"
 
     @property
-    def is_smoke_run(self) -> bool:
-        """Whether the run only shows that it works, so that no trial follows the teaching."""
-        return not TRIALS.isdisjoint(split_names(self.preset))
-
-    @property
     def steps_without_model(self) -> int:
         """The most steps that the warm start and its search get."""
         if not self.has_both_priors:
@@ -181,7 +177,7 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         """The assumed turns of a model that follows a warm start, if no phase ends early."""
         phases = self.teaching
         episodes = TASKS * phases.trial + phases.guided_steps * phases.guided_episodes
-        if not self.is_smoke_run and (phases.trial or self.trains_language):
+        if not self.smoke_run and (phases.trial or self.trains_language):
             episodes += MAX_TASKS
         return episodes * max(USED_TURNS * self.max_turns, 1)
 
@@ -211,7 +207,7 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
         if not (self.warm_start or self.language):
             raise ConfigError(
                 "this run has neither a language model nor a `warm_start`. For the world model of "
-                "text without a prior, take --algorithm planner"
+                "text without a prior, take --algorithm planner with warm_start=none"
             )
         return self
 
@@ -224,7 +220,7 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
                     "a language model and a `warm_start`"
                 )
         elif self.guide.is_learned or self.guide.kind == AUTO:
-            raise ConfigError(f"language.kind={self.guide.kind} takes no `warm_start`. Take `own`")
+            raise ConfigError(f"language.kind={self.guide.kind} needs warm_start=none")
         elif len(self.games) > 1:
             raise ConfigError("a warm start teaches a language model one game. Leave `envs` out")
         elif self.trains_language and not self._has_local_model:

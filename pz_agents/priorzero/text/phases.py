@@ -249,7 +249,7 @@ class Teaching(_StudentPhase):
     def _is_trial_due(self, step: int, token_loss: float) -> bool:
         """Return whether the teaching has had its steps, or may have nothing left to teach."""
         state, options = self._student.state, self._settings.teaching
-        if self._settings.is_smoke_run or not state.is_taught:
+        if self._settings.smoke_run or not state.is_taught:
             return False
         if step >= min(self._last_step, self._settings.steps):
             return True

@@ -13,10 +13,10 @@ from pz_agents.acting.collector import Collector
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.models import load_model
+from pz_agents.models.size import count_parameters
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.priorzero.prior_settings import LEARNED
 from pz_agents.priorzero.text.encoder import has_weights
-from pz_agents.training.configure.default_rate import count_parameters
 from pz_agents.worldmodel.texts import Texts
 
 _LARGE = 1e9

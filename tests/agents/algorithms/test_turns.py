@@ -12,8 +12,8 @@ from pz_agents.algorithms.penalty_probe import ignores_penalty
 from pz_agents.algorithms.rows import rewards_of, rows_of, rows_with
 from pz_agents.algorithms.turns import note_settings, split_turns, turn_returns, turn_scores
 from pz_agents.learner.policy import split_by_turns
-from pz_agents.training.configure.ignored import list_ignored
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
+from pz_agents.settings.ignored import list_ignored
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Sample, Step, Trajectory
@@ -72,7 +72,7 @@ def test_built_in_rule_learns_from_the_penalty(name):
 def test_ignored_penalty_is_named(name):
     algorithm, group = load_algorithm(name), [make_episode(key, "...") for key in "ab"]
     ignores = ignores_penalty(algorithm, algorithm.defaults, group, 1, None)
-    lines = list_ignored(build_settings({"algorithm": name, **RUN, **NOTED}, "test"))
+    lines = list_ignored(resolve({"algorithm": name, **RUN, **NOTED}, "test"))
     assert {line.split("`")[1] for line in lines} == (set(NOTED) if ignores else set())
 
 

@@ -17,9 +17,11 @@ from pz_agents.algorithms import (
 from pz_agents.errors import WrongAgentError
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.sdk.loading import complete_name, load_agent
-from pz_agents.training.configure.loading import read_settings, resolve_from, settings_of
+from pz_agents.settings.earlier_runs import read_settings
+from pz_agents.training.configure.loading import resolve_from
 from pz_agents.training.configure.sources import resolve
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import settings_of
 from pz_agents.tune import trial_settings
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, PzError

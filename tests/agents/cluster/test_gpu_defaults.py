@@ -31,9 +31,9 @@ from pz_agents.models.weights.adapters import add_adapter, has_adapter, merged_s
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import settings_of
 from pz_agents.training.configure.sources import resolve
 from pz_agents.training.resuming import keep_stored_values
+from pz_agents.training.run import settings_of
 from pz_agents.unizero.policy_files import choose_device
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows

@@ -16,8 +16,8 @@ from pz_agents.experience.own_examples import rank_by_likeness
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
 from pz_agents.training import checkpoint, run
-from pz_agents.training.configure.loading import settings_of
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import settings_of
 from pz_agents.training.spending import read_bill
 from pz_bench.commands.scaffold import write_agent
 from pz_envs.errors import ConfigError

@@ -20,8 +20,8 @@ from pz_agents.go_explore.visits import Visit
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.search.mcts import PriorSettings, mix_prior
+from pz_agents.settings.report import list_remarks
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.run import train
 from pz_agents.unizero.root import Root, RootInput, RootPolicy
 from pz_agents.unizero.trainer import LatentTrainer

@@ -16,7 +16,7 @@ from pz_agents.go_explore.states import State
 from pz_agents.go_explore.visits import Visit
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.training.metrics import read_metrics
 from pz_agents.unizero.sections import ExploreSettings
 from pz_agents.worldmodel.texts import Texts
@@ -164,7 +164,7 @@ def test_random_play_and_evaluation_share_their_environments(tmp_path, monkeypat
 @pytest.mark.parametrize("algorithm", ["unizero", "priorzero", "graph"])
 def test_the_preset_adventure_brings_wide_lists_to_jericho_alone(algorithm):
     def build(**given):
-        return build_settings({"algorithm": algorithm, "preset": "adventure", **given}, "a test")
+        return resolve({"algorithm": algorithm, "preset": "adventure", **given}, "a test")
 
     zork = build(env="pz/Zork1-v0", env_kwargs={"fixed_seed": True})
     assert zork.env_kwargs == {"admissible_mode": "wide", "fixed_seed": True}
@@ -187,7 +187,7 @@ def test_the_preset_adventure_brings_wide_lists_to_jericho_alone(algorithm):
 def test_the_network_of_adventure_tells_visits_of_one_state_apart():
     def read_turns(preset):
         given = {"algorithm": "unizero", "preset": preset, "env": "pz/Zork1-v0"}
-        actor = BaseActor(Texts(), build_settings(given, "a test"), 1)
+        actor = BaseActor(Texts(), resolve(given, "a test"), 1)
         info = {"score": 0, "instruction": "", "admissible_commands": ("wait",)}
         befores = [None, actor.texts.intern("wait")] * 2
         return [actor.position(0, "Hall", info, before).state for before in befores]
@@ -199,7 +199,7 @@ def test_the_network_of_adventure_tells_visits_of_one_state_apart():
 
 
 def test_a_games_own_offer_in_info_is_not_taken_for_proposals():
-    settings = build_settings({"algorithm": "unizero", "env": "pz/NumberLine-v0"}, "a test")
+    settings = resolve({"algorithm": "unizero", "env": "pz/NumberLine-v0"}, "a test")
     actor = BaseActor(Texts(), settings, 1)
     info = {"score": 0, "instruction": "", "admissible_commands": ("accept",)}
     states = [actor.position(0, "Market", info | more, None).state for more in ({}, {"offer": 7})]

@@ -18,7 +18,7 @@ from pz_agents.policy_records.play import PlayRecord, read_play_record, write_pl
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.programs import single
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_bench.matrix import Matrix, expand
@@ -175,7 +175,7 @@ def test_table_plays_a_route_as_evaluation_does(returns, temperature):
 
 
 def build(env=CAVE, **given):
-    return build_settings({"env": env, "preset": "recommended", **given}, "test")
+    return resolve({"env": env, "preset": "recommended", **given}, "test")
 
 
 @pytest.mark.parametrize("algorithm", ["grpo", "opmd", "raft", "r3l"])
@@ -213,7 +213,7 @@ def small(micro, env=CAVE, **given):
     values = {"model": str(micro), "template": "recent", "choose": True, "max_new_tokens": 16}
     values |= {"steps": 4, "groups_per_step": 3, "group_size": 2, "max_turns": 16, "save_every": 2}
     values |= {"env": env, "learning_rate": 1e-3, "return_to_states": True}
-    return build_settings(values | given, "test")
+    return resolve(values | given, "test")
 
 
 def read_weights(policy):

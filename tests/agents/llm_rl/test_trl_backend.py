@@ -17,8 +17,8 @@ from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.trl_backend import trainer
 from pz_agents.llm_rl.trl_backend.arguments import check_backend
 from pz_agents.runtime import LostError
+from pz_agents.settings import resolve
 from pz_agents.training import checkpoint, run
-from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
@@ -85,7 +85,7 @@ def test_launcher_is_refused(monkeypatch):
 
 @pytest.mark.parametrize("algorithm", sorted(ALGORITHMS.keys() - {"ppo", "distill"}))
 def test_algorithm_without_critic_or_teacher_is_accepted(algorithm):
-    settings = build_settings({"algorithm": algorithm, "env": RUN["env"], "backend": "trl"}, "")
+    settings = resolve({"algorithm": algorithm, "env": RUN["env"], "backend": "trl"}, "")
     assert find_trainer(settings) is trainer.TrlTrainer
     check_backend(settings)
 

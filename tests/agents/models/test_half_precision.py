@@ -16,7 +16,7 @@ from pz_agents.models._cpu import half_precision
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights import mapped
 from pz_agents.priorzero.prior_trainer import PriorTrainer, SearchPriorTrainer
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.training.settings import TrainSettings
 
 PROMPT = np.arange(20, 60, dtype=np.int32)
@@ -95,7 +95,7 @@ def test_only_training_takes_float32(tmp_path, monkeypatch):
 
 def make_trainer(kind, folder, **learner):
     given = {"algorithm": "priorzero", "env": "pz/NumberLine-v0", "model": str(folder)}
-    return kind(build_settings(given | {"language_learner": learner}, "test"), str(folder), None)
+    return kind(resolve(given | {"language_learner": learner}, "test"), str(folder), None)
 
 
 @pytest.mark.parametrize(("precision", "is_mapped"), [("auto", True), ("float32", False)])

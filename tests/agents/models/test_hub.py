@@ -32,7 +32,7 @@ from pz_agents.models.weights.adapters import add_adapter
 from pz_agents.models.weights.loading import base_folder, load_tokenizer
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.trained_tasks import read_trained
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_bench import runner
 from pz_bench.cell import CellSpec
 from pz_bench.runner.downloads import fetch_models
@@ -174,7 +174,7 @@ def test_checkpoint_refers_to_frozen_model(hub, tmp_path):
     run = tmp_path / "run"
     given = {"algorithm": "priorzero", "env": GAME, "preset": "smoke", "steps": 1}
     given |= {"language": {"model": NAME}, "wm_llm_ratio": 1.0}
-    assert plan_memory(build_settings(given, "test"), Machine()).policy_bytes == 0
+    assert plan_memory(resolve(given, "test"), Machine()).policy_bytes == 0
     pz_agents.train(out=run, **given)
     assert not list(run.rglob(WEIGHTS))
 
@@ -234,7 +234,7 @@ def test_recommended_takes_an_encoder_that_can_be_downloaded(hub):
     encoder = "sentence-transformers/all-MiniLM-L6-v2"
     hub.publish(encoder, TINY)
     given = {"algorithm": "priorzero", "env": GAME, "model": f"openai:m@{hub.url}"}
-    assert build_settings(given | {"preset": "recommended"}, "test").text_encoder == encoder
+    assert resolve(given | {"preset": "recommended"}, "test").text_encoder == encoder
     assert WEIGHTS not in hub.sent
 
 

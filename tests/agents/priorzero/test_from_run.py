@@ -2,7 +2,7 @@
 
 import pytest
 
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.training.run import train
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_plots")]
@@ -15,7 +15,7 @@ LORA = {"language_learner": {"lora_rank": 4}, "wm_llm_ratio": 0.5}
 
 
 def train_from(start, folder, **given):
-    settings = build_settings(RUN | given, "test", from_run=start)
+    settings = resolve(RUN | given, "test", from_run=start)
     train(settings, folder)
     return settings.language.model
 
@@ -33,5 +33,5 @@ def test_adapter_on_inherited_weights_goes_on(tmp_path):
 
 def test_other_frozen_model_is_named(tmp_path, caplog):
     train_from(None, tmp_path, model="tiny", language_learner=None)
-    assert build_settings(RUN, "test", from_run=tmp_path).language.model == "mini-prior"
+    assert resolve(RUN, "test", from_run=tmp_path).language.model == "mini-prior"
     assert "--set language.model=tiny" in caplog.text

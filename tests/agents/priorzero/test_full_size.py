@@ -24,9 +24,8 @@ from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.schedule import PriorZeroSchedule, forecast_updates
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.runtime import open_runtime
-from pz_agents.training.configure.loading import settings_of
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.run import train
+from pz_agents.training.run import settings_of, train
 from pz_envs.errors import ConfigError
 from tests.support.house import HOUSE
 

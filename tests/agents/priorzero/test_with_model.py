@@ -20,7 +20,7 @@ from pz_agents.priorzero.text.hindsight import find_labels
 from pz_agents.priorzero.text.shortening import find_revealing, select_best, shorten
 from pz_agents.priorzero.text.student import TeachingState, read_player
 from pz_agents.priorzero.text.trial import Trial, put_repeats_last
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.run_notes import read_warnings
@@ -106,7 +106,7 @@ def test_fair_trial_breaks_ties(teacher, model, are_new, is_pretrained, prefers_
 )
 def test_preset_sets_the_teaching_budget(given, steps, stops_early):
     usual = {"algorithm": "priorzero", "preset": "recommended", "env": LAMPS, "model": QWEN}
-    settings = build_settings(usual | {"preset_gpus": "cpu", "world_model": "text"} | given, "test")
+    settings = resolve(usual | {"preset_gpus": "cpu", "world_model": "text"} | given, "test")
     assert (settings.teaching.steps, settings.teaching.stop_early) == (steps, stops_early)
     assert settings.language.template == settings.language_learner.template
 
@@ -142,7 +142,7 @@ def test_growing_prompts_share_a_row():
 )
 def test_preset_teaches_a_hub_model(given, is_taught):
     usual = {"algorithm": "priorzero", "preset": "recommended", "env": LAMPS, "model": QWEN}
-    settings = build_settings(usual | {"preset_gpus": "cpu"} | given, "test")
+    settings = resolve(usual | {"preset_gpus": "cpu"} | given, "test")
     assert bool(settings.warm_start and settings.trains_language) == is_taught
 
 
@@ -225,7 +225,7 @@ def test_taught_model_plays_in_plain_transformers(run):
 @pytest.mark.parametrize("algorithm", ["grpo", "opmd", "raft", "r3l"])
 def test_rl_starts_at_the_taught_score(run, algorithm, tmp_path):
     given = {"algorithm": algorithm, "preset": "recommended", "steps": 1, "groups_per_step": 1}
-    settings = build_settings(given | {"verdict_episodes": 4}, "test", from_run=run)
+    settings = resolve(given | {"verdict_episodes": 4}, "test", from_run=run)
     assert (settings.template, settings.choose) == ("brief", False)
     assert train(settings, tmp_path).verdict.metrics()["verdict/before_success"] == 1
 
@@ -260,7 +260,7 @@ def test_resume_is_exact_in_all_phases(tmp_path, rank):
 @pytest.mark.slow
 def test_merged_adapter_keeps_its_records(tmp_path):
     train(taught(language_learner={"lora_rank": 2}), tmp_path)
-    settings = build_settings({"algorithm": "grpo"}, "test", from_run=tmp_path)
+    settings = resolve({"algorithm": "grpo"}, "test", from_run=tmp_path)
     assert (Path(settings.model).parent, settings.template) == (tmp_path, "brief")
     assert read_trained(settings.model) == read_trained(tmp_path)
 

@@ -18,7 +18,7 @@ from pz_agents.prompting._command_forms import _FORMS_BY_EXAMPLE, summarize_comm
 from pz_agents.prompting._retry_agents import _reply_of
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.types import Episode, Turn
 from pz_envs import families
 from pz_envs.jericho import env as jericho
@@ -46,7 +46,7 @@ def talk(model, turns, template="native", **options):
 
 
 def build(algorithm="grpo", env="pz/Countdown-v0", **given):
-    return build_settings({"algorithm": algorithm, "env": env, **given}, "test")
+    return resolve({"algorithm": algorithm, "env": env, **given}, "test")
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from pz_agents.llm_rl.checks import check_conflicts
 from pz_agents.llm_rl.fresh_start import resolve_fresh_model
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.schedules import EarlyStopping, Stopper
 from pz_envs.errors import ConfigError
@@ -37,7 +37,7 @@ train(settings_of({values!r}), sys.argv[1], on_progress=kill)
 
 def build(folder=None, **given):
     values = {"env": f"{GAME}:Boxes", "preset": "recommended", **given}
-    return build_settings(values, "test", folder=folder)
+    return resolve(values, "test", folder=folder)
 
 
 def read_weights(policy):

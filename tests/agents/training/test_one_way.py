@@ -9,9 +9,10 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.commands.train_options import choose_settings, explain_unknown_word
+from pz_agents.settings import resolve
+from pz_agents.settings.report import list_remarks
 from pz_agents.training.configure import auto
-from pz_agents.training.configure.loading import build_settings, parse_run_settings
-from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.training.configure.loading import parse_run_settings
 from pz_agents.training.resuming import check_resumable, keep_stored_values
 from pz_agents.training.run import settings_of, write_settings
 from pz_bench.cell import training_settings
@@ -178,4 +179,4 @@ def test_a_resumed_run_does_not_choose_again(tmp_path, monkeypatch):
 @pytest.mark.parametrize("more", [{"loop_penalty": 0}, {"preset": "exploring"}])
 def test_misspelt_algorithm_is_blamed_before_its_settings(more):
     with pytest.raises(ConfigError, match="Did you mean `priorzero`"):
-        build_settings({"algorithm": "PRIORZERO", "env": "pz/NumberLine-v0", **more}, "test")
+        resolve({"algorithm": "PRIORZERO", "env": "pz/NumberLine-v0", **more}, "test")

@@ -8,8 +8,8 @@ from train_commands import build, write_inputs
 from typer.testing import CliRunner
 
 from pz_agents.cli import _start_line, app
-from pz_agents.training.configure.origins import USER, Origin, Source, merge_sources
-from pz_agents.training.configure.remarks import explain_settings, list_remarks
+from pz_agents.config.origins import USER, Origin, Source, merge_sources
+from pz_agents.settings.report import explain_settings, list_remarks
 from pz_agents.training.resuming import write_settings
 
 LINE = "--env pz/NumberLine-v0"

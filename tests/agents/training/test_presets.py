@@ -3,15 +3,11 @@ from __future__ import annotations
 import pytest
 
 from pz_agents.algorithms import load_algorithm
+from pz_agents.config import merge_settings
 from pz_agents.models import is_hub_id
+from pz_agents.settings.given import read_config
+from pz_agents.settings.presets import layers, merge_presets, preset_names
 from pz_agents.training import run
-from pz_agents.training.configure.presets import (
-    layers,
-    merge_presets,
-    merge_settings,
-    preset_names,
-    read_config,
-)
 from pz_agents.training.configure.sources import resolve
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.errors import ConfigError

@@ -12,7 +12,7 @@ from pz_agents.errors import EngineStartError
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, plan_text
 from pz_agents.llm_rl.default_engine import add_default_engine, survive_default_engine
 from pz_agents.priorzero.schedule import plan_updates
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_agents.training.resuming import compare_values, write_settings
 from pz_bench.cli import app as bench
 from pz_envs.errors import ConfigError
@@ -42,7 +42,7 @@ def qwen(size):
 
 def build(algorithm, env=HOUSE, size="7B", gpus="8x80", folder=None, **given):
     values = {"algorithm": algorithm, "env": env, "preset": "recommended", "preset_gpus": gpus}
-    return build_settings(values | {"model": qwen(size)} | given, "test", folder=folder)
+    return resolve(values | {"model": qwen(size)} | given, "test", folder=folder)
 
 
 def plan(settings):

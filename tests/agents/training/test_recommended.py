@@ -10,10 +10,10 @@ from pz_agents.cli import app
 from pz_agents.learner.memory import Machine
 from pz_agents.methods import METHODS, has_prior, method_name
 from pz_agents.planner.checks import check_environment
+from pz_agents.settings import resolve
+from pz_agents.settings.report import explain_settings
 from pz_agents.training.configure import cases
 from pz_agents.training.configure.better_command import suggest_command
-from pz_agents.training.configure.loading import build_settings
-from pz_agents.training.configure.remarks import explain_settings
 from pz_agents.training.resuming import compare_values, write_settings
 from pz_agents.unizero.settings import LatentSettings
 from pz_bench.cell import training_settings
@@ -44,7 +44,7 @@ class Door(TextEnv):
 
 def build(algorithm, env=LINE, folder=None, **given):
     values = {"algorithm": algorithm, "env": env, "preset": "recommended", **given}
-    return build_settings({k: v for k, v in values.items() if v is not None}, "test", folder=folder)
+    return resolve({k: v for k, v in values.items() if v is not None}, "test", folder=folder)
 
 
 def differences(first, second):
@@ -146,7 +146,7 @@ def test_mini_science_keeps_its_list():
 def test_stored_settings_keep_their_scienceworld_list():
     kwargs = {"simplifications": "easy"}
     stored = build("drrn", "pz/ScienceWorld-v0").resolved() | {"env_kwargs": kwargs}
-    assert build_settings(stored, "test").env_kwargs == kwargs
+    assert resolve(stored, "test").env_kwargs == kwargs
 
 
 @pytest.mark.parametrize(("mode", "draw"), [(None, None), ("short", None), ("experiments", "task")])
@@ -333,7 +333,7 @@ def test_taught_adapter_below_1b_gets_the_measured_rate(size, rate):
 def test_recommended_takes_a_file_of_questions(tmp_path, algorithm):
     (tmp_path / "qa.csv").write_text("question,answer\nWhat is 1 + 1?,2\n")
     given = {"algorithm": algorithm, "model": "mini", "datasets": [str(tmp_path / "qa.csv")]}
-    settings = build_settings({**given, "preset": "recommended"}, "test")
+    settings = resolve({**given, "preset": "recommended"}, "test")
     assert (settings.env, settings.max_turns) == ("pz/Data-v0", 1)
 
 
@@ -342,12 +342,12 @@ def test_recommended_takes_a_file_of_questions(tmp_path, algorithm):
 )
 def test_kl_reward_replaces_a_beta_that_was_not_given(given):
     given = {"env": "pz/NumberLine-v0", "model": "mini", **given}
-    assert build_settings(given, "test").resolved()["options"]["beta"]
-    assert not build_settings({**given, "kl_reward": 0.1}, "test").resolved()["options"]["beta"]
+    assert resolve(given, "test").resolved()["options"]["beta"]
+    assert not resolve({**given, "kl_reward": 0.1}, "test").resolved()["options"]["beta"]
 
 
 def test_recommended_r3l_takes_a_correction():
     given = {"algorithm": "r3l", "env": "pz/NumberLine-v0", "preset": "recommended"}
-    assert build_settings(given, "test").temperature == 3
-    corrected = build_settings({**given, "correction": "token_truncate"}, "test")
+    assert resolve(given, "test").temperature == 3
+    corrected = resolve({**given, "correction": "token_truncate"}, "test")
     assert corrected.resolved()["temperature"] == 1

@@ -4,7 +4,7 @@ import pytest
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer
-from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.settings.report import list_remarks
 from pz_agents.training.configure.route import LATENT_SETTINGS, TEXT_SETTINGS
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of

@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.models import model_folder
-from pz_agents.training.configure.loading import build_settings
+from pz_agents.settings import resolve
 from pz_bench.cell import CellSpec
 from pz_bench.runner.evaluation import evaluation_of
 from pz_envs.errors import ConfigError
@@ -23,7 +23,7 @@ def run(tmp_path):
     shutil.copytree(model_folder("mini"), folder / "policy")
     (tools := folder / "tools.py").write_text("raise SystemExit('the tools were run')\n")
     given = {"env": LINE, "model": "mini", "agent": "tools", "agent_kwargs": {"tools": str(tools)}}
-    settings = build_settings({"algorithm": "grpo", "steps": 1, **given}, "test")
+    settings = resolve({"algorithm": "grpo", "steps": 1, **given}, "test")
     (folder / "config.json").write_text(json.dumps(settings.resolved()))
     return str(folder)
 

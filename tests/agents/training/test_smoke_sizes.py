@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from pz_agents.training.configure.loading import build_settings, settings_of
+from pz_agents.settings import resolve
+from pz_agents.training.run import settings_of
 
 UNIZERO = {"algorithm": "unizero", "env": "pz/NumberLine-v0"}
 
@@ -21,5 +22,5 @@ def test_smoke_network_fits_the_starting_run(tmp_path, preset):
     (tmp_path / "policy").mkdir()
     for folder in (tmp_path, tmp_path / "policy"):
         (folder / "config.json").write_text(json.dumps(first.resolved() | {"format_version": 8}))
-    second = build_settings(UNIZERO | {"preset": "cpu,smoke"}, "test", from_run=tmp_path)
+    second = resolve(UNIZERO | {"preset": "cpu,smoke"}, "test", from_run=tmp_path)
     assert (second.network, second.steps) == (first.network, 2)

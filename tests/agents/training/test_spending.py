@@ -12,8 +12,8 @@ from pz_agents.errors import AgentError, LimitReachedError, ModelError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import METER_VARIABLE
 from pz_agents.models.prices import Price
+from pz_agents.settings import resolve
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.spending import REPLIES, check_no_refusal, meter_run, read_bill
@@ -111,7 +111,7 @@ def test_a_model_that_is_loaded_for_each_request_gets_each_logged_reply_once(tmp
 @pytest.mark.parametrize("setting", ["reward_function", "eval_metrics"])
 def test_a_limit_that_users_code_hides_in_another_error_is_named(tmp_path, micro, setting):
     given = {"eval_every": 1, "eval_episodes": 1, setting: f"{tmp_path}/judge.py:reward"}
-    settings = build_settings(SMALL | given | {"model": str(micro), "verdict_episodes": 2}, "test")
+    settings = resolve(SMALL | given | {"model": str(micro), "verdict_episodes": 2}, "test")
     with StrictServer() as api, meter_run(tmp_path / "run", 0.0, CENT):
         source = JUDGE.replace("pass", "raise KeyError('score')").format(spec=api.spec)
         (tmp_path / "judge.py").write_text(source)
@@ -128,8 +128,8 @@ def test_a_reply_that_a_reward_function_fails_on_is_asked_anew(tmp_path, micro, 
     with StrictServer(rate) as api:
         (tmp_path / "judge.py").write_text(STRICT_JUDGE.format(spec=api.spec))
         with pytest.raises(AgentError, match="I cannot rate this"):
-            train(build_settings(given, "test"), tmp_path / "run")
-        assert train(build_settings(given, "test"), tmp_path / "run").is_dir()
+            train(resolve(given, "test"), tmp_path / "run")
+        assert train(resolve(given, "test"), tmp_path / "run").is_dir()
     assert len(api.seen) == 2
 
 
@@ -146,7 +146,7 @@ def test_an_outage_or_a_learning_agents_error_keeps_the_replies(
     monkeypatch.setattr("pz_agents.training.run._take_steps", fail)
     given = {"algorithm": algorithm, "env": "pz/NumberLine-v0", "model": "tiny", "steps": 1}
     with pytest.raises(AgentError, match=r"delete .*\.replies to ask anew"):
-        train(build_settings(given, "test"), tmp_path)
+        train(resolve(given, "test"), tmp_path)
     assert (tmp_path / REPLIES).is_dir()
 
 

@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 from pz_agents.cli import app
 from pz_agents.commands.start_check import check_start
 from pz_agents.prompting import ZeroShot
-from pz_agents.training.configure.loading import build_settings
-from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.settings import resolve
+from pz_agents.settings.report import list_remarks
 from pz_bench.matrix import Matrix, expand
 from pz_bench.runner.refusals import explain_refusal
 from pz_envs.errors import ConfigError
@@ -29,7 +29,7 @@ CONFLICTS = [
 
 
 def build(algorithm, **given):
-    return build_settings({"algorithm": algorithm, "env": LINE, "preset": "smoke", **given}, "test")
+    return resolve({"algorithm": algorithm, "env": LINE, "preset": "smoke", **given}, "test")
 
 
 @pytest.mark.parametrize("command", ["plan", "train"])

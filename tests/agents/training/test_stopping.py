@@ -19,8 +19,8 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 import pz_agents
 from pz_agents import cli
 from pz_agents.errors import AgentError
+from pz_agents.settings.earlier_runs import change_settings, read_settings
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import change_settings, read_settings, settings_of
 from pz_agents.training.ending import advise_training_on, read_ending
 from pz_agents.training.metrics import (
     DETAILS,
@@ -30,7 +30,7 @@ from pz_agents.training.metrics import (
     read_metrics,
     step_line,
 )
-from pz_agents.training.run import train
+from pz_agents.training.run import settings_of, train
 from pz_agents.training.schedules import (
     EVALUATED,
     EarlyStopping,

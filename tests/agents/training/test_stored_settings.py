@@ -11,14 +11,15 @@ from train_commands import build
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer
+from pz_agents.config.origins import flatten_settings, replace_value
 from pz_agents.methods import TRAINER_PLACES
 from pz_agents.models import tiny_folder
 from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.sdk import load_agent
+from pz_agents.settings import resolve
+from pz_agents.settings.earlier_runs import read_settings
 from pz_agents.training import run
 from pz_agents.training.configure import presets
-from pz_agents.training.configure.loading import build_settings, read_settings
-from pz_agents.training.configure.origins import flatten_settings, replace_value
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings
 from pz_agents.training.run import settings_of
@@ -291,8 +292,8 @@ def test_a_run_without_a_checkpoint_takes_an_edited_default_of_the_users_algorit
 
 def test_a_run_without_a_checkpoint_does_not_pass_on_its_steps(tmp_path):
     given = {"algorithm": "go-explore", "env": LINE}
-    write_settings(tmp_path, build_settings({**given, "steps": 5000}, "a test"))
-    assert keep_stored_values(build_settings(given, "a test"), tmp_path, "auto").steps == 20
+    write_settings(tmp_path, resolve({**given, "steps": 5000}, "a test"))
+    assert keep_stored_values(resolve(given, "a test"), tmp_path, "auto").steps == 20
 
 
 SMALL = {"env": "pz/NumberLine-v0", "max_turns": 1, "reward_function": "reward.py:pay"}

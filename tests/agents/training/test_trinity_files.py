@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.config import set_nested
-from pz_agents.training.configure._trinity import explain_trinity_file
+from pz_agents.settings.trinity import explain_trinity_file
 
 TASKS = "buffer.explorer_input.taskset"
 

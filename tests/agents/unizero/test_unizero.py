@@ -18,11 +18,10 @@ from pz_agents.errors import AgentError
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
+from pz_agents.settings.report import list_remarks
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import settings_of
-from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.metrics import read_metrics, step_line
-from pz_agents.training.run import train
+from pz_agents.training.run import settings_of, train
 from pz_agents.types import Episode
 from pz_agents.unizero.agent import UniZeroAgent
 from pz_agents.unizero.settings import LatentSettings

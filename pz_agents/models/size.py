@@ -1,0 +1,90 @@
+"""A model's size, and the learning rates that suit it.
+
+A model's size is read from its folder or its name; no weights are downloaded or loaded.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import re
+from pathlib import Path
+from typing import Any
+
+from pz_agents.errors import ModelError
+from pz_agents.models import find_recipe_model, model_folder
+
+SMALL_MODEL = 5e7
+"""Parameters below which a model trains on a CPU in minutes; it gets the same run everywhere."""
+
+LARGE_MODEL = 3e8
+"""Parameters from which a model works out long answers, and the published recipes hold."""
+
+_RATES = ((3e9, 1e-5), (1e9, 2e-5), (3e8, 5e-5))
+"""The rate for all weights of models with at least so many parameters."""
+
+_REINFORCEMENT_RATES = ((1e9, 1e-6), (3e8, 1e-5), (1e7, 3e-5), (0.0, 2e-4))
+
+_ADAPTER_RATE = 1e-4
+_SIZE_IN_NAME = re.compile(r"(?<![a-z\d.])(?:\d+x)?(\d+(?:\.\d+)?)([bm])(?![a-z\d])")
+
+_logger = logging.getLogger(__name__)
+
+
+def imitation_rate(model: str, *, adapter: bool) -> float | None:
+    """Return the rate at which a large model imitates; None for a small or unknown one."""
+    rate = _rate_for(_estimate_parameters(model))
+    return _ADAPTER_RATE if rate and adapter else rate
+
+
+def reinforcement_rate(parameters: float, *, adapter: bool) -> float:
+    """Return a rate at which a model of this size learns from rewards."""
+    rate = next(rate for least, rate in _REINFORCEMENT_RATES if parameters >= least)
+    return max(rate, _ADAPTER_RATE) if adapter else rate
+
+
+def count_parameters(model: str) -> float:
+    """Return about how many weights any model has; 0 if that is not known."""
+    from pz_agents.models.weights.loading import base_folder
+
+    if recipe := find_recipe_model(model):
+        return recipe.parameters
+    with contextlib.suppress(ModelError):
+        folder = base_folder(model_folder(model, weights=False), weights=False)
+        return _estimate_parameters(str(folder))
+    return _estimate_parameters(model)
+
+
+def warn_of_high_rate(settings: Any, network: Any) -> None:
+    """Warn if all weights of a large ``network`` are trained far faster than is usual."""
+    count = sum(weight.numel() for weight in network.parameters())
+    usual = _rate_for(count)
+    if usual and not settings.lora_rank and settings.learning_rate > 5 * usual:
+        _logger.warning(
+            "`learning_rate` is %g for all %.1f billion weights, which may ruin the model. Usual "
+            "are %g for imitation and 1e-06 for RL",
+            *(settings.learning_rate, count / 1e9, usual),
+        )
+
+
+def _rate_for(parameters: float) -> float | None:
+    return next((rate for least, rate in _RATES if parameters >= least), None)
+
+
+def _estimate_parameters(model: str) -> float:
+    """Return a model's size by its configuration, else by a name such as `Qwen3-8B`; or 0."""
+    path = Path(model.partition("?")[0]).expanduser()
+    for folder in (path, path / "policy"):
+        try:
+            config = json.loads((folder / "config.json").read_bytes())
+            config |= config.get("text_config") or {}
+            width, layers = config["hidden_size"], config["num_hidden_layers"]
+            inner = config.get("intermediate_size") or 4 * width
+            return float(width * (layers * (3 * width + 3 * inner) + config["vocab_size"]))
+        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+            continue
+    if path.is_dir():
+        return 0.0
+    size = _SIZE_IN_NAME.search(path.name.lower())
+    return float(size[1]) * {"b": 1e9, "m": 1e6}[size[2]] if size else 0.0

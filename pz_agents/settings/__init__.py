@@ -1,0 +1,56 @@
+"""Resolves the settings of a run, for the command line, Python and a matrix alike.
+
+Sources are laid over each other, and later ones win: the presets, a stored run or the run in
+``--from``, and what the user gave. The rules in ``rules/`` then fill in what is still missing. No
+rule can ask who set a value, so typing a value that pz chose changes nothing. What is left has the
+method's default (``tables/``) or its field's. The settings classes only validate the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from pz_agents.config.origins import USER, Source
+from pz_agents.policy_records.play import PlayRecord
+from pz_agents.settings.draft import Draft
+from pz_agents.settings.earlier_runs import read_start
+from pz_agents.settings.given import name_objects
+from pz_agents.settings.method import choose_method
+from pz_agents.settings.presets import list_defaults, list_presets
+from pz_agents.settings.report import warn_of_other_play
+from pz_agents.settings.rules import list_rules
+
+
+def resolve(
+    given: Mapping[str, Any],
+    source: str = "settings",
+    *,
+    from_run: Path | None = None,
+    record: PlayRecord | None = None,
+) -> Any:
+    """Return the settings of a new run, of the class that its method has.
+
+    Args:
+        given: all that the user set: a file's values, and the flags over them.
+        source: names ``given`` in errors.
+        from_run: a finished run whose policy this one begins with.
+        record: in a matrix, how the starting model plays. A matrix chooses the tasks itself.
+
+    Raises:
+        ConfigError: a setting does not exist or has a wrong value, or there is no environment.
+    """
+    method, given = choose_method(name_objects(given), from_run)
+    run = Draft(method.kind, source, record)
+    presets = list_presets(given, method.trainer)
+    start = read_start(from_run, given, method) if from_run else ()
+    for values in (*presets, *start, Source(USER, given), *method.sources):
+        run.set(values)
+    run.check_tasks()
+    run.set_defaults(list_defaults(run))
+    for rule in list_rules(run):
+        run.apply(rule)
+    settings = run.validate()
+    warn_of_other_play(settings, record)
+    return settings

@@ -1,0 +1,191 @@
+"""Chooses what runs: the algorithm where none is named, its variant, and so its trainer.
+
+This comes before the rules, and alone may ask what the user has named. A named algorithm always
+decides the method: a setting of another method is refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from pz_agents.algorithms import TRAINERS, find_trainer, load_algorithm, name_algorithm
+from pz_agents.config import nest_model
+from pz_agents.config.origins import USER, Origin, Source, merge_sources
+from pz_agents.methods import METHODS, TEXT_PRIORZERO, select_trainer, trainer_name
+from pz_agents.models._specs import NAMED
+from pz_agents.models.size import LARGE_MODEL, count_parameters
+from pz_agents.policy_records.play import read_play_record
+from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.settings.draft import Draft, Method
+from pz_agents.settings.earlier_runs import read_finished, read_tasks
+from pz_agents.settings.games import (
+    Game,
+    choose_prior,
+    find_start,
+    is_fixed,
+    list_games,
+    lists_commands,
+)
+from pz_agents.settings.presets import (
+    NONE,
+    RECOMMENDED,
+    is_debug_mode,
+    list_names,
+    list_presets,
+    split_names,
+)
+from pz_agents.settings.probe import has_unlisted_turns
+from pz_agents.training.settings import TrainSettings
+from pz_envs.errors import ConfigError
+
+_LATENT = ("unizero", "priorzero", "priorzero-ppo")
+_OFF = (None, "none")
+
+
+def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Method, dict[str, Any]]:
+    """Return a run's method, and ``given`` under the names that its settings have.
+
+    Raises:
+        ConfigError: the algorithm does not exist, or a setting is of another method.
+    """
+    before = read_finished(from_run) if from_run else None
+    known = {**read_tasks(before, given), **given}
+    if before is not None and not isinstance(before, TrainSettings):
+        known.setdefault("start_from", str(from_run))
+    elif before is not None:
+        known.setdefault("model", str(from_run))
+    name, origin = given.get("algorithm"), USER
+    if name is None:
+        name, reason = _choose_algorithm(known)
+        origin = Origin("rule", "algorithm", reason=reason)
+    if not isinstance(name, str):
+        raise ConfigError(f"`algorithm` is a name, such as grpo or priorzero; got {name!r}")
+    if name not in TRAINERS:
+        load_algorithm(name_algorithm(name))
+    given = select_trainer({**given, "algorithm": name}, has_prior="model" in known)
+    if "preset" not in given and is_debug_mode() and given["algorithm"] in _LATENT[1:]:
+        given["preset"] = "debug"
+    known |= given
+    if name == "planner":
+        given["algorithm"] = name
+    if NONE not in split_names(given.get("preset")):
+        _refuse_other_method(name, known)
+    sources = [Source(origin, {"algorithm": given["algorithm"]})]
+    if name == "planner":
+        sources.append(_choose_planner(known, given))
+    elif given["algorithm"] in _LATENT:
+        sources.append(_choose_variant(known))
+    selection = {**given, **merge_sources(sources).values}
+    kind = find_trainer(selection).Settings
+    given = kind._read_given(nest_model(kind, given))
+    return Method(trainer_name(selection), kind, sources), given
+
+
+def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
+    """Return pz's best algorithm for what is named, and the reason."""
+    if before := read_run_settings(str(known["start_from"])) if known.get("start_from") else None:
+        return before["algorithm"], "that of the run which it starts from"
+    names = set(split_names(known.get("preset"))) - {RECOMMENDED}
+    of_rl = {"preset": ",".join(name for name in names if name in list_names("grpo"))}
+    known = merge_sources([*list_presets(of_rl, "grpo"), Source(USER, known)]).values
+    if "algorithm" in known:
+        return known["algorithm"], "that of the preset"
+    if NONE in names or any(known.get(name) for name in ("model", "datasets", "agent")):
+        return "grpo", "it trains the model that is named"
+    games = _list_games(known, "grpo")
+    best = "grpo", "the game lists no commands to choose from"
+    if is_fixed(games):
+        best = "priorzero", "every episode is the same game"
+    elif _always_lists(games):
+        best = "planner", "the game has new tasks, and lists its commands"
+    if not names <= set(list_names(best[0])) and names <= set(list_names("grpo")):
+        return "grpo", "the presets are for a language model"
+    return best
+
+
+def _refuse_other_method(name: str, known: Mapping[str, Any]) -> None:
+    if known["algorithm"] in _LATENT and known.get("warm_start") not in _OFF:
+        raise ConfigError(f"`warm_start` is planner's, and {name} has none. Take planner")
+    if name == "unizero" and known["algorithm"] == METHODS[name].guided:
+        raise ConfigError("unizero has no language model. Leave it out, or take priorzero")
+    if name == "priorzero" and known.get("language", {}) in _OFF:
+        raise ConfigError("priorzero has a language model's prior. Without one, take planner")
+    if name == "priorzero" and isinstance(known.get("search"), str) and known["search"] != "mcts":
+        raise ConfigError(f"priorzero searches by MCTS; search={known['search']} is planner's")
+
+
+def _choose_planner(known: Mapping[str, Any], given: dict[str, Any]) -> Source:
+    """Return which priors the planner has. If it has none, ``given`` loses their settings."""
+    has_model = known["algorithm"] == TEXT_PRIORZERO
+    is_warm = NONE not in split_names(known.get("preset"))
+    if known.get("start_from"):
+        is_warm &= bool((read_run_settings(str(known["start_from"])) or {}).get("warm_start"))
+    if "warm_start" in known:
+        is_warm = known["warm_start"] not in _OFF
+    origin = Origin("method", "planner")
+    if not (is_warm or has_model):
+        given.pop("warm_start", None)
+        given.pop("language", None)
+        return Source(origin, {})
+    values: dict[str, Any] = {"world_model": "text"}
+    if is_warm and "warm_start" not in known:
+        values["warm_start"] = {}
+    if not has_model:
+        values["language"] = None
+    elif not is_warm and "kind" not in dict(known.get("language") or {}):
+        values["language"] = {"kind": "auto"}
+    return Source(origin, values)
+
+
+def _choose_variant(given: Mapping[str, Any]) -> Source:
+    """Return the variant of a method that has UniZero's world model, or may have it."""
+    algorithm = given["algorithm"]
+    known = merge_sources([*list_presets(given, trainer_name(given)), Source(USER, given)]).values
+    if "variant" in known:
+        is_text = known["variant"] == "text" and algorithm == "priorzero"
+        return Source(Origin("derived"), {"world_model": "text"} if is_text else {})
+    if NONE in split_names(known.get("preset")):
+        return Source(Origin("derived"), {})
+    before = read_run_settings(str(known["start_from"])) if known.get("start_from") else None
+    world_model = known.get("world_model") or (before and before.get("world_model", "latent"))
+    games = _list_games(known, algorithm)
+    may_be_text = algorithm == "priorzero" and world_model != "latent"
+    if may_be_text and (world_model == "text" or _suits_text(games, known)):
+        reason = "the language model does not know these tasks"
+        values = {"variant": "text", "world_model": "text"}
+    elif is_fixed(games):
+        reason, values = "every episode is the same game", {"variant": "adventure"}
+    else:
+        reason = "the game differs between episodes"
+        values = {"variant": "new-tasks" if algorithm == "unizero" else "improve"}
+    return Source(Origin("rule", "variant", reason=reason), values)
+
+
+def _suits_text(games: list[Game], known: Mapping[str, Any]) -> bool:
+    """Return whether one game has new tasks with lists, and a small model does not know them."""
+    if len(games) > 1 or is_fixed(games) or not _always_lists(games):
+        return False
+    language = known.get("language")
+    named = known.get("model") or (isinstance(language, Mapping) and language.get("model"))
+    model, start = str(named or choose_prior(games)), find_start(games)
+    is_trained_here = read_play_record(model).in_env(games[0][0]).max_turns
+    if is_trained_here or (model == start.model and not start.is_new):
+        return False
+    if model.startswith("openai:"):
+        return False
+    return model in NAMED or 0 < count_parameters(model) < LARGE_MODEL
+
+
+def _always_lists(games: list[Game]) -> bool:
+    return lists_commands(games) and not any(has_unlisted_turns(*game) for game in games)
+
+
+def _list_games(known: Mapping[str, Any], algorithm: str) -> list[Game]:
+    run = Draft(find_trainer({"algorithm": algorithm}).Settings, "settings", None)
+    run.set(Source(USER, known))
+    run.check_tasks()
+    if not (isinstance(run["env"], str) and isinstance(run["env_kwargs"], Mapping)):
+        run.with_values({"steps": 1}).validate()
+    return list_games(run)

@@ -1,0 +1,331 @@
+"""Rules for the algorithms that train a language model alone, such as GRPO."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from pz_agents.algorithms import base_name, imitates, learns_from_rewards, load_algorithm
+from pz_agents.data import QUESTIONS_ENV
+from pz_agents.models._recipes import FRESH, is_fresh
+from pz_agents.models._specs import PRETRAINED
+from pz_agents.models.size import LARGE_MODEL, SMALL_MODEL, imitation_rate, reinforcement_rate
+from pz_agents.prompting.conversation import NATIVE, find_template, write_reply
+from pz_agents.settings.draft import Choice, Draft
+from pz_agents.settings.games import (
+    find_obstacle,
+    find_start,
+    has_own_game,
+    is_fixed,
+    list_games,
+    lists_commands,
+    require_bundled_model,
+)
+from pz_agents.settings.model_facts import (
+    WRITES_COMMANDS,
+    choose_native_limit,
+    look_at_model,
+    suits_native,
+)
+from pz_agents.settings.presets import read_case, read_preset, read_table, split_names
+from pz_agents.settings.probe import Probe, choose_turn_limit, probe_environment
+from pz_agents.settings.rules.gpus import ADAPTER_RANK, find_machine, follows_recipe
+from pz_agents.settings.rules.tasks import RECORDED, ROUTE_MODELS, read_record
+
+_NOT_FRESH = (
+    *("backend", "learner_ranks", "offload", "lora_rank", "trained_layers", "template"),
+    *("correction", "kl_reward", "reward_function", "reward_model"),
+)
+"""A run that changes one of these keeps the bundled model, unless it names the fresh one."""
+
+_FRESH_TURNS, _FEWEST_FRESH_STEPS = 3000, 80
+"""A fresh model's steps, times the turns of the longest random episode; and its fewest steps."""
+
+_RAFT_UNIFORM_KL = 0.06
+
+_MOST_SCORED = 100
+"""The longest list of commands that is scored whole in every turn."""
+
+_UNEVEN_LENGTHS, _UNEVEN_PIECES = 0.6, 0.5
+"""From this coefficient of variation of the commands' tokens, or this standard deviation of their
+tokens per word, `whole` is too biased."""
+
+_BYTES_PER_WEIGHT = 20
+"""Weights, gradients, AdamW's moments and a copy that samples."""
+
+_WARMUP_UPDATES = 5
+_IMITATION_RATE, _IMITATION_RATES = 4e-4, {"tiny": 1.5e-4, "mini": 2e-4}
+
+
+def return_to_states(run: Draft) -> Iterator[Choice]:
+    """In one fixed game, training returns to states that it has reached, to learn a route."""
+    games = list_games(run)
+    if not is_fixed(games):
+        return
+    if find_obstacle(run["algorithm"], run["agent"], games, probes=False):
+        return
+    needed = find_start(games).without_chance
+    kwargs = {**needed, **run["env_kwargs"]} if run.record is None else run["env_kwargs"]
+    obstacle = find_obstacle(run["algorithm"], run["agent"], games, probes=not needed)
+    if not needed.items() <= kwargs.items():
+        names = " ".join(f"env_kwargs.{name}={value}" for name, value in needed.items())
+        obstacle = f"the game has chance without {names.lower()}"
+    yield Choice(obstacle or "every episode is the same game", {"return_to_states": not obstacle})
+    if needed and run["return_to_states"] and run.record is None:
+        yield Choice("a route needs one game", {"env_kwargs": needed})
+
+
+def bundled_policy(run: Draft) -> Iterator[Choice]:
+    """A run starts from the game's bundled model; in a user's game, from a fresh one."""
+    games = list_games(run)
+    start, has_lists = find_start(games), lists_commands(games)
+    if has_lists and run["return_to_states"]:
+        yield Choice("the bundled model for routes", {"model": ROUTE_MODELS[-1]})
+    elif start.match:
+        yield Choice("the bundled model for this game", {"model": start.model})
+    elif has_lists and has_own_game(games) and _suits_fresh_model(run):
+        yield Choice("no bundled model knows this game", {"model": FRESH})
+    elif any(lists_commands([game]) for game in games) or imitates(run["algorithm"]):
+        yield Choice("the general bundled model", {"model": start.model})
+    else:
+        yield from require_bundled_model(run, "model", start.model)
+
+
+def _suits_fresh_model(run: Draft) -> bool:
+    is_usual = all(run.peek(name) == run.kind.model_fields[name].default for name in _NOT_FRESH)
+    is_free_to_choose = run.with_values({"choose": True}).peek("choose") in (True, "true", "whole")
+    has_rewards = learns_from_rewards(run["algorithm"])
+    return is_usual and is_free_to_choose and has_rewards and _is_plain_rl(run)
+
+
+def _is_plain_rl(run: Draft) -> bool:
+    """Return whether a run is of the kind that was tuned: groups of the model's own replies."""
+    has_groups = base_name(run["algorithm"]) != "ppo" and not imitates(run["algorithm"])
+    is_changed = run.peek("engines") or run.peek("envs") or run["agent"] != "zeroshot"
+    return has_groups and not is_changed
+
+
+def _find_tuning(run: Draft) -> str:
+    """Return what the run's model was tuned for: `fresh`, `route`, `game`, or nothing."""
+    games, model = list_games(run), run["model"]
+    if not _is_plain_rl(run):
+        return ""
+    if is_fresh(model) and lists_commands(games):
+        return "fresh"
+    if model in ROUTE_MODELS and run["return_to_states"] and lists_commands(games):
+        return "route"
+    start = find_start(games)
+    return "game" if start.rl and model == start.model else ""
+
+
+def tuned_start(run: Draft) -> Iterator[Choice]:
+    """A bundled model gets the sizes and rates that were tuned for it in this game."""
+    tuning, table = _find_tuning(run), read_table("games")
+    if not tuning:
+        return
+    values = dict(find_start(list_games(run)).rl) if tuning == "game" else table[tuning]
+    if options := values.pop("options", None):
+        known = type(load_algorithm(run["algorithm"]).defaults).model_fields
+        if run["algorithm"] != "grpo":  # its relatives differ from it by their scale
+            options.pop("scale", None)
+        values["options"] = {name: options[name] for name in options if name in known}
+    if tuning == "fresh":
+        yield from _fit_fresh_model(run, values)
+    yield Choice(f"{run['model']} in this game", {**table["rl"], **values})
+
+
+def _fit_fresh_model(run: Draft, values: dict[str, Any]) -> Iterator[Choice]:
+    algorithm, probe = run["algorithm"], probe_environment(*list_games(run)[0])
+    turns = min(probe.random_turns or choose_turn_limit(probe), run["max_turns"])
+    steps = min(values["steps"], max(_FRESH_TURNS // turns, _FEWEST_FRESH_STEPS))
+    yield Choice("long episodes get fewer steps", {"steps": steps})
+    if run["steps"] != steps:  # another length is taken whole
+        del values["early_stopping"]
+    if getattr(load_algorithm(algorithm).defaults, "scale", None) == "group":
+        reason = "divided by its group's deviation, a small cost weighs as much as a win"
+        yield Choice(reason, {"options": {"scale": "none"}})
+    if base_name(algorithm) == "r3l":
+        reason = "with a fixed advantage for each win, the first lucky command takes over"
+        yield Choice(reason, {"options": {"success_advantage": None}})
+    if base_name(algorithm) == "raft":
+        yield Choice("RAFT learns nothing from a defeat", {"uniform_kl": _RAFT_UNIFORM_KL})
+
+
+def play_record(run: Draft) -> Iterator[Choice]:
+    """A trained model keeps its prompt and its way of choosing commands."""
+    recorded = _read_play(run)
+    recorded.pop("temperature", None)  # see `exploration`
+    yield Choice(RECORDED, recorded)
+
+
+def recorded_play(run: Draft) -> Iterator[Choice]:
+    """Where nothing else is chosen, a model still plays as it was trained to."""
+    if run.kind.own_algorithm:
+        return
+    turns = read_record(run).in_env(run["env"] or "").max_turns
+    yield Choice(RECORDED, _read_play(run) | ({"max_turns": turns} if turns else {}))
+    if run["template"] == NATIVE:
+        yield Choice("the template", {"max_new_tokens": choose_native_limit(run["model"])})
+
+
+def _read_play(run: Draft) -> dict[str, Any]:
+    record = read_record(run)
+    recites = bool(run["datasets"]) and imitates(run["algorithm"])  # always bare
+    asks_rows = bool(run["datasets"] or run["env"] == QUESTIONS_ENV) and not recites
+    values = record.agent_kwargs(on_file=asks_rows)
+    values.pop("stop_scores", None)  # a new run looks for more
+    if asks_rows and record.instruction is not None:
+        values["env_kwargs"] = {"instruction": record.instruction}
+    return values
+
+
+def reply_format(run: Draft) -> Iterator[Choice]:
+    """The model and the game decide whether commands are chosen, the prompt, and a reply's size."""
+    if _find_tuning(run):
+        return
+    model, probes = look_at_model(run["model"]), _probe_games(run)
+    is_chat = model.template.by_family
+    if any(any(probe.lists) for probe in probes) and not _writes_commands(run):
+        template = run.peek("template") or ("brief" if is_chat else model.template.name)
+        way = _choose_way(_measure_lists(run, template), has_engines=bool(run.peek("engines")))
+        yield Choice("the model's size and the game's lists of commands", {"choose": way})
+    if is_chat:
+        yield Choice("whether a chat model chooses from a list", {"template": _find_template(run)})
+    template = find_template(run["template"] or model.template.name)
+    is_answer = any(p.tag == "answer" for p in probes) and not lists_commands(list_games(run)[:1])
+    has_gpu = find_machine(run).gpus > 0
+    is_long = is_answer and template.by_family and model.parameters >= LARGE_MODEL
+    if (template.name == NATIVE or is_long) and not run["choose"]:
+        tokens = choose_native_limit(run["model"], is_answer=is_answer, has_gpu=has_gpu)
+    elif template.by_family and not run["choose"]:
+        tokens = 512 if has_gpu else 256
+    else:
+        said = (write_reply(template, text, p.tag, ()) for p in probes for text in p.replies)
+        listed = (count for sizes in _measure_lists(run, template.name) for count, _ in sizes)
+        tokens = 8 * math.ceil((2 * max((*map(model.count, said), *listed), default=0) or 32) / 8)
+    limit = {"max_new_tokens": min(tokens, model.context // 4)}
+    yield Choice("the length of this model's replies in this game", limit)
+
+
+def _probe_games(run: Draft) -> list[Probe]:
+    return [probe_environment(*game) for game in list_games(run)] or [Probe(limit=1)]
+
+
+def _writes_commands(run: Draft) -> bool:
+    model = look_at_model(run["model"])
+    return model.template.by_family and model.parameters >= WRITES_COMMANDS
+
+
+def _find_template(run: Draft) -> str | None:
+    """Return the template of a chat model; None is `chat`."""
+    # Rows are imitated bare, and a user's reward may look for the think tags that `chat` asks for.
+    has_format = run["reward_function"] or (run["datasets"] and imitates(run["algorithm"]))
+    is_native = not has_format and suits_native(run["model"])
+    # A restricted reply has no thought, so a prompt that asks for one only costs tokens. But `grid`
+    # compares the model with itself as a prior, so both need the same template.
+    if run["choose"] and not (is_native and "grid" in split_names(run["preset"])):
+        return "brief"
+    return NATIVE if is_native else None
+
+
+def _measure_lists(run: Draft, template_name: str) -> list[list[tuple[int, int]]]:
+    """Return the tokens and words of each command as the model would write it, state by state."""
+    model, template = look_at_model(run["model"]), find_template(template_name)
+    sizes = []
+    for probe in _probe_games(run):
+        for commands in filter(None, probe.lists):
+            listed = commands[: _MOST_SCORED + 1]
+            replies = (write_reply(template, command, probe.tag, listed) for command in listed)
+            sizes.append([(model.count(reply), len(reply.split())) for reply in replies])
+    return sizes
+
+
+def _choose_way(lists: Sequence[Sequence[tuple[int, int]]], *, has_engines: bool) -> bool | str:
+    """Return the value of `choose` for lists of commands with these sizes.
+
+    A softmax over summed log-probs favours commands with few tokens, most of all where the model
+    spells unknown words in pieces. Choosing token by token does not, but vLLM cannot do it.
+    """
+    if has_engines:
+        return "whole"
+    tokens = [[count for count, _ in sizes] for sizes in lists]
+    pieces = [[count / max(words, 1) for count, words in sizes] for sizes in lists]
+    variation = statistics.fmean(statistics.pstdev(n) / max(statistics.fmean(n), 1) for n in tokens)
+    spread = statistics.fmean(map(statistics.pstdev, pieces))
+    is_biased = variation >= _UNEVEN_LENGTHS or spread >= _UNEVEN_PIECES
+    return True if is_biased or max(map(len, lists)) > _MOST_SCORED else "whole"
+
+
+def exploration(run: Draft) -> Iterator[Choice]:
+    """A small model that chooses from lists needs help to keep trying other commands."""
+    algorithm, model, games = base_name(run["algorithm"]), run["model"], list_games(run)
+    if algorithm == "r3l":
+        yield read_case("retries")
+    if run["correction"] != "none" and algorithm.startswith("r3l"):
+        yield Choice("R3L's correction needs it", {"temperature": 1.0})
+    if model in PRETRAINED and run["choose"] and lists_commands(games) and not imitates(algorithm):
+        is_new = find_start(games).is_new
+        if is_new:
+            yield read_case("new_game")
+        if algorithm in ("raft", "raft-pp") and (is_new or not _find_tuning(run)):
+            yield read_case("rare_wins")
+    if temperature := read_record(run).temperature:
+        yield Choice(RECORDED, {"temperature": temperature})
+    chooses = run["choose"] in (True, "true", "whole") and run["agent"] == "zeroshot"
+    if not (chooses and learns_from_rewards(algorithm) and suits_native(model)):
+        return
+    if not _writes_commands(run) and all(any(probe.lists) for probe in _probe_games(run)):
+        yield read_case("small_chat_model")
+
+
+def run_size(run: Draft) -> Iterator[Choice]:
+    """The cost of an episode on this machine decides the batch and the steps."""
+    if imitates(run["algorithm"]) or _find_tuning(run):
+        return
+    turns = run["max_turns"] if list_games(run) else 1
+    turns = min(turns, 2 * max(probe.random_turns or turns for probe in _probe_games(run)))
+    if find_machine(run).gpus:
+        episodes, steps = 256, 200
+    elif look_at_model(run["model"]).parameters < SMALL_MODEL:
+        episodes, steps = min(max(512 // turns // 8 * 8, 16), 128), 80
+    else:
+        cost = turns * (1 if run["choose"] else math.ceil(run["max_new_tokens"] / 32))
+        episodes, steps = min(max(128 // cost // 8 * 8, 8), 128), 20
+    reason = "the cost of an episode on this machine"
+    if base_name(run["algorithm"]) == "ppo":
+        yield Choice("a critic needs no other attempt", {"group_size": 1})
+    yield Choice(reason, {"group_size": 8 if episodes >= 32 else 4, "steps": steps})
+    yield Choice(reason, {"groups_per_step": max(episodes // run["group_size"], 1)})
+    updates = max(_read_algorithm(run).get("warmup_updates", 0), _WARMUP_UPDATES)
+    yield Choice("AdamW's first updates are large", {"warmup_updates": updates})
+
+
+def learning_rate(run: Draft) -> Iterator[Choice]:
+    """The model's size decides whether an adapter learns, and how fast."""
+    if _find_tuning(run) or follows_recipe(run):
+        return
+    name, card = run["model"], find_machine(run).gpu_bytes
+    parameters = look_at_model(name).parameters
+    is_alone = run["learner_ranks"] == 1 and not (run["offload"] or run["trained_layers"])
+    if card and is_alone and parameters * _BYTES_PER_WEIGHT > 0.7 * card:
+        yield Choice("all weights would not fit the GPU", {"lora_rank": ADAPTER_RANK})
+    rate = reinforcement_rate(parameters, adapter=bool(run["lora_rank"]))
+    if imitates(run["algorithm"]):
+        usual = _IMITATION_RATES.get(name, _IMITATION_RATE)
+        rate = imitation_rate(name, adapter=bool(run["lora_rank"])) or usual
+    yield Choice("the model's size", {"learning_rate": rate})
+
+
+def algorithm_defaults(run: Draft) -> Iterator[Choice]:
+    """What is left has the values of the algorithm's own preset."""
+    episodes = 16 if is_fixed(list_games(run)) else 100
+    yield Choice("how much the game's episodes differ", {"verdict_episodes": episodes})
+    yield Choice("usual for this algorithm", {"steps": 200, **_read_algorithm(run)})
+
+
+def _read_algorithm(run: Draft) -> Mapping[str, Any]:
+    """Return the preset of the algorithm that the run's takes after, if that sets anything."""
+    name = "sft" if imitates(run["algorithm"]) else base_name(run["algorithm"])
+    return read_preset(name) if name in ("sft", "ppo", "dapo") else {}
