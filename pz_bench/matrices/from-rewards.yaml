@@ -16,7 +16,6 @@ answer: >-
   {planner @ ScienceWorld, experiments} % in ScienceWorld. The search earns
   points only in Sokoban: {planner @ Sokoban 6×6} % won, and {no search @ Sokoban 6×6} % without it.
 display_names:
-  planner: planner
   "WebShop's rule": hand rule
   ScienceWorld: ScienceWorld, short list
 by_success: [pz/WebShop-v0, pz/BabyAI-v0]

@@ -190,7 +190,7 @@ rows:
 exclude: [{algorithm: hand-rule, model: "openai:*"}]
 adjust:
   # The budgets of the games with long episodes.
-  - {algorithm: &rl "[gor]*", env: pz/ALFWorld-v0, train: {steps: 16, groups_per_step: 5, group_size: 4}}
+  - {algorithm: &rl "[gor][rpa3]*", env: pz/ALFWorld-v0, train: {steps: 16, groups_per_step: 5, group_size: 4}}
   - {algorithm: *rl, env: pz/WebShop-v0, row_label: "{algorithm}", train: {steps: 12, groups_per_step: 8}}
   - {algorithm: *rl, env: "pz/ScienceWorld*", train: {steps: 12, groups_per_step: 4, group_size: 4}}
   - {algorithm: *rl, env: pz/Zork1-v0, train: {group_size: 4}}
