@@ -233,6 +233,7 @@ rows:
             warm_start: {steps: 29, stop_early: false}}
   - <<: [*overlap, *experiments]
 adjust:
+  - {row_label: "*taught", train: {language: {model: HuggingFaceTB/SmolLM2-135M-Instruct}}}
   - {row_label: SmolLM2 taught, agent_kwargs: {mode: zeroshot}}
   # The model is frozen, so the run's one step changes nothing that plays.
   - row_label: SmolLM2 untaught

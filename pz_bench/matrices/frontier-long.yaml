@@ -11,4 +11,5 @@ rows:
     train: {steps: 50, turns_per_step: 2000, max_turns: 400, eval_every: 5, eval_episodes: 1,
             save_every: 10}
 adjust:
+  - {algorithm: graph, train: {preset: none}}
   - {algorithm: unizero, train: {preset: frontier}}

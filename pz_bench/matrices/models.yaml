@@ -113,6 +113,10 @@ rows:
     train: {<<: *taught, env_kwargs: {}}
     players: [{agent_kwargs: {mode: teacher}, label: "SmolLM2's teacher"}]
 adjust:
+  - {row_label: planner · 135M, train: &pupil {language: {model: HuggingFaceTB/SmolLM2-135M-Instruct}}}
+  - {row_label: planner · random weights, train: *pupil}
+  - {row_label: SmolLM2 taught, train: *pupil}
+  - {row_label: planner · 360M, train: {language: {model: HuggingFaceTB/SmolLM2-360M-Instruct}}}
   - {env: "*:Crates", column_label: Crates}
   - {env: "*:Opposite", column_label: Opposite}
   # Reports in JSON would take most of the matrix's CPU time.

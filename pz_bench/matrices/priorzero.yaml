@@ -233,3 +233,7 @@ rows:
   - {<<: *random, environments: [pz/Temple-v0], column_label: Temple (the prior knows it)}
   - {<<: *random, environments: [pz/Balances-v0], column_label: Balances (the prior knows it)}
   - {<<: *random, environments: [pz/Murdac-v0], column_label: Murdac (the prior knows it)}
+adjust:
+  # These controls lack the rules for adventures.
+  - {row_label: go-explore, train: {preset: none}}
+  - {row_label: "go-explore, *", train: {preset: none}}
