@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -71,7 +72,7 @@ def read_finished(run: Path) -> Any:
     if before is None or not (run / "policy").is_dir():
         raise ConfigError(
             f"--from {run}: needed is the folder of a finished run, with config.json and policy/. "
-            f"To finish one that was stopped: pz-agents train --out {run}"
+            f"To finish one that was stopped: pz-agents train --out {shlex.quote(str(run))}"
         )
     return before
 
@@ -103,7 +104,8 @@ def read_start(run: Path, given: Mapping[str, Any], method: Method) -> list[Sour
     if place is None:
         trained, wanted = method_name(before.resolved()), method_name(given)
         other = f"Leave --from out, or: --algorithm {trained}"
-        same = f"To train it on: pz-agents train --out {run} --steps {2 * before.steps}"
+        words = ["pz-agents", "train", "--out", str(run), "--steps", str(2 * before.steps)]
+        same = f"To train it on: {shlex.join(words)}"
         raise ConfigError(
             f"--from {run}: {wanted} cannot begin with what {trained} has trained. "
             f"{same if wanted == trained else other}"

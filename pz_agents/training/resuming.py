@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -234,7 +235,7 @@ def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> No
             raise ConfigError(
                 f"`steps` was {old} when the run in {folder} began and is {new} now, and the "
                 f"{schedule} `schedule` depends on it; set it back, or train on in another "
-                f"folder with --from {folder}."
+                f"folder with --from {shlex.quote(str(folder))}."
             )
 
 
