@@ -1,4 +1,4 @@
-"""Trains PriorZero from rewards alone in small games, and scores it beside its parts.
+"""Trains the planner from rewards alone in small games, and scores it beside its parts.
 
     python benchmarks/studies/from_rewards.py [GAME ...] [--seeds 41 42 43]
 
@@ -70,7 +70,7 @@ def measure(name: str, seed: int, folder: Path) -> dict[str, Any]:
     game, run, untrained = GAMES[name], folder / "run", folder / "untrained"
     tutorial = Path("docs/tutorial.md").read_text("utf-8")
     (folder / "garden.py").write_text(re.findall(r"# garden.py[^`]*", tutorial)[0], "utf-8")
-    values = {"algorithm": "priorzero", "preset": "recommended", "seed": seed}
+    values = {"algorithm": "planner", "seed": seed}
     values |= game | {"env": game["env"].format(folder=folder), "verdict_episodes": 0}
     began = time.process_time()
     train(settings := settings_of(values), run)

@@ -1,10 +1,10 @@
-"""Trains the six methods in small games of a user's own, with `recommended` and nothing else.
+"""Trains the six methods in small games of a user's own, with their defaults.
 
     python benchmarks/studies/own_games.py [GAME ...] [--methods grpo raft] [--seeds 61] [--long]
 
 Run it from the repository's root. Each run adds a line to ``own_games.jsonl`` as it ends, and is
 not repeated while that is there. It then prints all stored runs; `--seeds` without a number only
-prints. `--long` trains four times the preset's steps, without an early stop.
+prints. `--long` trains four times the usual steps, without an early stop.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ METHODS = {
     "raft": "RAFT",
     "r3l": "R3L",
     "unizero": "UniZero",
-    "priorzero": "PriorZero",
+    "planner": "Planner",
 }
 GAMES = {
     "Boxes": "./benchmarks/games/boxes.py:Boxes",
@@ -55,7 +55,7 @@ def measure(game: str, method: str, seed: int, is_long: bool, folder: Path) -> d
     tutorial = Path("docs/tutorial.md").read_text("utf-8")
     (folder / "garden.py").write_text(re.findall(r"# garden.py[^`]*", tutorial)[0], "utf-8")
     env = GAMES[game].format(folder=folder)
-    values = {"algorithm": method, "preset": "recommended", "env": env, "seed": seed}
+    values = {"algorithm": method, "env": env, "seed": seed}
     began = time.process_time()
     settings = settings_of(values)
     if is_long:

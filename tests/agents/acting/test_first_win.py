@@ -74,11 +74,11 @@ class Untold(gymnasium.Env):
 
 
 @pytest.fixture
-def recommended(tmp_path):
+def planner(tmp_path):
     (tmp_path / "games.py").write_text(GAMES, "utf-8")
 
     def build(game, **values):
-        base = {"algorithm": "priorzero", "preset": "recommended", "verdict_episodes": 0}
+        base = {"algorithm": "planner", "verdict_episodes": 0}
         small = {"width": 8, "layers": 1, "updates": 1, "max_turns": 6, "slots": 8}
         return settings_of(base | small | {"env": f"{tmp_path}/games.py:{game}"} | values)
 
@@ -134,8 +134,8 @@ def test_lucky_random_win_settles_nothing():
     assert record.is_settled
 
 
-def test_lucky_warm_start_is_no_prior(recommended, tmp_path):
-    lines, policy, _ = take_warm_phase(recommended("Lottery"), tmp_path)
+def test_lucky_warm_start_is_no_prior(planner, tmp_path):
+    lines, policy, _ = take_warm_phase(planner("Lottery"), tmp_path)
     assert any(line.get("collector_iter/random_mean") for line in lines)
     assert not policy.is_prior
 
@@ -149,20 +149,20 @@ def test_partial_credit_delays_and_limits_random_play():
     assert not record.has_found_nothing
 
 
-def test_warm_start_finds_final_command(recommended, tmp_path):
-    _, policy, played = take_warm_phase(recommended("Letter", warm_start={"steps": 8}), tmp_path)
+def test_warm_start_finds_final_command(planner, tmp_path):
+    _, policy, played = take_warm_phase(planner("Letter", warm_start={"steps": 8}), tmp_path)
     assert policy.is_prior
     assert all(episode.success for episode in played)
 
 
-def test_fruitless_warm_start_is_no_prior(recommended, tmp_path):
-    lines, policy, _ = take_warm_phase(recommended("Hopeless"), tmp_path)
+def test_fruitless_warm_start_is_no_prior(planner, tmp_path):
+    lines, policy, _ = take_warm_phase(planner("Hopeless"), tmp_path)
     assert len(lines) < 25
     assert not policy.is_prior
 
 
-def test_warm_start_avoids_punished_win(recommended, tmp_path):
-    lines, _, played = take_warm_phase(recommended("Punished", warm_start={"steps": 6}), tmp_path)
+def test_warm_start_avoids_punished_win(planner, tmp_path):
+    lines, _, played = take_warm_phase(planner("Punished", warm_start={"steps": 6}), tmp_path)
     assert not any(episode.success for episode in played)
     assert not any("collector_iter/random_mean" in line for line in lines)
 
@@ -206,29 +206,29 @@ def test_loop_penalty_needs_loops(terminated):
 
 
 @pytest.mark.parametrize(
-    ("given", "penalty"), [({}, 0), ({"language": "none", "warm_start": "none"}, 1)]
+    ("given", "penalty"),
+    [({"algorithm": "priorzero", "variant": "improve"}, 0), ({"algorithm": "unizero"}, 1)],
 )
 def test_needless_penalty_yields_to_a_language_model(given, penalty):
-    values = {"algorithm": "priorzero", "preset": "recommended", "env": "pz/NumberLine-v0"}
-    values |= {"language": {"model": "mini"}, "loop_penalty": 2, "loop_trial": True}
+    values = {"env": "pz/NumberLine-v0", "loop_penalty": 2, "loop_trial": True}
     played = [Played(terminated=True, statistics={LOOP_PENALTY: n % 2}) for n in range(20)]
     metrics = UniZero(settings_of(values | given)).after_collection(played, None)
     assert metrics["trust/loop_penalty"] == penalty
 
 
-def test_loaded_agent_follows_kept_graph(recommended, tmp_path):
-    settings = recommended("Lock", steps=4, warm_start={"steps": 0}, learning_rate=1e-9)
+def test_loaded_agent_follows_kept_graph(planner, tmp_path):
+    settings = planner("Lock", steps=4, warm_start={"steps": 0}, learning_rate=1e-9)
     policy = train(settings, tmp_path / "run")
     assert len(json.loads((policy / "planner.json").read_text())["known_wins"]) == 5
     played = list(play_held_out(load_agent(str(tmp_path / "run")), settings.env, 6))
     assert all(episode.success and len(episode.steps) <= 5 for episode in played)
 
 
-def test_resume_is_exact_while_exploring(recommended, tmp_path):
+def test_resume_is_exact_while_exploring(planner, tmp_path):
     first = {"warm_start": {"steps": 2}, "episodes_per_step": 30, "max_turns": 3}
-    train(recommended("Lock", steps=6, **first), tmp_path / "whole")
+    train(planner("Lock", steps=6, **first), tmp_path / "whole")
     for steps in 1, 3, 5, 6:
-        train(recommended("Lock", steps=steps, **first), tmp_path / "parts")
+        train(planner("Lock", steps=steps, **first), tmp_path / "parts")
     assert "train/kept_states" in read_metrics(tmp_path / "whole/metrics.jsonl")[-1]
     for name in "policy/model.pt", "metrics.jsonl":
         assert (tmp_path / "whole" / name).read_bytes() == (tmp_path / "parts" / name).read_bytes()
@@ -240,8 +240,8 @@ def follow_advice(settings, run):
     assert result.exit_code == 0, result.output
 
 
-def test_converged_run_trains_on(recommended, tmp_path):
-    settings, run = recommended("Sign"), tmp_path / "run"
+def test_converged_run_trains_on(planner, tmp_path):
+    settings, run = planner("Sign"), tmp_path / "run"
     train(settings, run)
     ending = read_ending(run, settings)
     assert ending.reason == "converged"
@@ -249,22 +249,22 @@ def test_converged_run_trains_on(recommended, tmp_path):
     assert read_ending(run, settings) == Ending(2 * ending.step, "steps")
 
 
-def test_short_warm_start_trains_on(recommended, tmp_path):
-    settings = recommended("Sign", steps=2, episodes_per_step=5)
+def test_short_warm_start_trains_on(planner, tmp_path):
+    settings = planner("Sign", steps=2, episodes_per_step=5)
     train(settings, tmp_path / "run")
     follow_advice(settings, tmp_path / "run")
     assert read_metrics(tmp_path / "run-2/metrics.jsonl")[5]["warm_start/learning"]
 
 
-def test_console_names_who_plays(recommended, tmp_path):
-    train(recommended("Sign", steps=2), tmp_path / "run")
+def test_console_names_who_plays(planner, tmp_path):
+    train(planner("Sign", steps=2), tmp_path / "run")
     line = read_metrics(tmp_path / "run/metrics.jsonl")[-1] | {"validation/search_lead": 1}
     assert "validation: critic wins" in step_line(line)
     assert "validation: search wins" in step_line(line | {"validation/searches": 1})
 
 
-def test_unknown_wins_are_omitted(recommended, tmp_path):
-    train(recommended("Untold", steps=2), tmp_path / "run")
+def test_unknown_wins_are_omitted(planner, tmp_path):
+    train(planner("Untold", steps=2), tmp_path / "run")
     line = read_metrics(tmp_path / "run/metrics.jsonl")[-1]
     assert "validation/search_lead" in line
     assert "validation/search_success" not in line

@@ -25,7 +25,7 @@ from pz_agents.unizero.agent import UniZeroAgent
 from pz_agents.unizero.replay_files import read_episodes
 from pz_bench.view.thinking import read_thinking
 from pz_envs.catalog import make_env
-from pz_envs.errors import ConfigError, DataError
+from pz_envs.errors import DataError
 
 GAMES = """
 from gymnasium.wrappers import TimeLimit
@@ -59,7 +59,12 @@ def timed():
 """
 SMALL = {
     "text": {"width": 8, "layers": 1, "updates": 2, "simulations": 2},
-    "latent": {"max_updates": 1, "network": {"embed": 8, "heads": 2, "buckets": 64}},
+    # No default gives this model a warm start, but stored runs have one.
+    "latent": {
+        **{"algorithm": "unizero", "preset": "none", "root": {"mode": "improve"}},
+        **{"warm_start": {"steps": 2}, "eval_episodes": 0, "max_updates": 1},
+        "network": {"embed": 8, "heads": 2, "buckets": 64},
+    },
 }
 SHORT = {"steps": 4, "episodes_per_step": 10, "max_turns": 4, "verdict_episodes": 0}
 
@@ -70,8 +75,8 @@ def games(tmp_path):
     return tmp_path / "games.py"
 
 
-def recommended(**values):
-    base = {"algorithm": "priorzero", "preset": "recommended", "env": "pz/NumberLine-v0"}
+def build_settings(**values):
+    base = {"algorithm": "planner", "env": "pz/NumberLine-v0"}
     return settings_of(base | values)
 
 
@@ -146,54 +151,50 @@ def test_loop_trial_drops_harmful_penalty():
 
 
 def test_warm_start_learns_rewards_of_any_scale(games, tmp_path):
-    settings = recommended(env=f"{games}:Bins", envs=[f"{games}:Guests"], warm_start={"steps": 4})
+    settings = build_settings(
+        env=f"{games}:Bins", envs=[f"{games}:Guests"], warm_start={"steps": 4}
+    )
     _, played = take_warm_phase(settings, tmp_path)
     assert {episode.reward for episode in played} == {0.01, 100.0}
 
 
 def test_warm_start_learns_to_wait(games, tmp_path):
     _, played = take_warm_phase(
-        recommended(env=f"{games}:Sauce", warm_start={"steps": 20}), tmp_path
+        build_settings(env=f"{games}:Sauce", warm_start={"steps": 20}), tmp_path
     )
     assert all(episode.success for episode in played)
 
 
 def test_phase_ends_on_a_plateau(games, tmp_path):
-    stuck = recommended(env=f"{games}:Bins", warm_start={"learning_rate": 1e-9})
+    stuck = build_settings(env=f"{games}:Bins", warm_start={"learning_rate": 1e-9})
     assert take_warm_phase(stuck, tmp_path)[0] < stuck.warm_start.steps
 
 
-@pytest.mark.parametrize("algorithm", ["priorzero", "grpo"])
+@pytest.mark.parametrize("algorithm", ["planner", "grpo"])
 def test_declared_turn_limit_stays(games, algorithm):
-    assert recommended(algorithm=algorithm, env=f"{games}:timed").max_turns == 120
+    assert build_settings(algorithm=algorithm, env=f"{games}:timed").max_turns == 120
 
 
 @pytest.mark.parametrize(
     ("given", "world_model", "is_warm"),
     [
         ({}, "text", True),
-        ({"preset": "recommended,smoke"}, "text", True),
+        ({"preset": "smoke"}, "text", True),
         ({"search": "none"}, "text", True),
-        ({"search": {"simulations": 2}}, "latent", True),
-        ({"world_model": "latent"}, "latent", True),
-        ({"algorithm": "unizero"}, "latent", True),
-        ({"algorithm": "unizero", "preset": "recommended,grid"}, "latent", False),
-        ({"model": "mini"}, "latent", False),
-        ({"model": "mini", "world_model": "text"}, "text", False),
-        ({"wm_llm_ratio": 0.5}, "latent", False),
-        ({"env": "pz/ALFWorld-v0"}, "latent", False),
-        ({"env": "pz/ALFWorld-v0", "language": "none"}, "text", True),
-        ({"env": "pz/Countdown-v0"}, "latent", False),
+        ({"env": "pz/ALFWorld-v0", "env_kwargs": {"source": "generated"}}, "text", True),
+        ({"algorithm": "unizero"}, "latent", False),
+        ({"algorithm": "priorzero"}, "text", False),
+        ({"algorithm": "priorzero", "env": "pz/Countdown-v0"}, "latent", False),
     ],
 )
-def test_preset_chooses_world_model(given, world_model, is_warm):
-    settings = recommended(**given)
+def test_only_the_planner_has_a_warm_start(given, world_model, is_warm):
+    settings = build_settings(**given)
     assert (settings.world_model, bool(settings.warm_start)) == (world_model, is_warm)
 
 
 @pytest.mark.parametrize("world_model", SMALL)
 def test_resume_is_exact_in_both_phases(tmp_path, world_model):
-    settings = recommended(**SHORT, **SMALL[world_model])
+    settings = build_settings(**SHORT, **SMALL[world_model])
     whole = train(settings, tmp_path / "whole")
 
     def stop(step, total, metrics):
@@ -211,7 +212,9 @@ def test_resume_is_exact_in_both_phases(tmp_path, world_model):
 
 @pytest.mark.parametrize("world_model", SMALL)
 def test_trained_run_shows_its_warm_start(tmp_path, world_model):
-    policy = train(recommended(**SHORT | {"verdict_episodes": 4}, **SMALL[world_model]), tmp_path)
+    policy = train(
+        build_settings(**SHORT | {"verdict_episodes": 4}, **SMALL[world_model]), tmp_path
+    )
     assert "warm start alone" in str(policy.verdict)
     state = json.loads((policy / "warm_start.json").read_text())
     for is_alone, simulations in (True, None), (True, 2), (False, None):
@@ -226,32 +229,21 @@ def test_trained_run_shows_its_warm_start(tmp_path, world_model):
         PriorZeroAgent(folder=str(tmp_path))
 
 
-def test_stored_run_keeps_its_world_model(tmp_path, monkeypatch):
-    given = SHORT | {"steps": 1, "episodes_per_step": 2}
-    with monkeypatch.context() as patch:  # as `recommended` chose in 0.8.0
-        patch.setattr("pz_agents.training.configure.route._asks_for_model", lambda _: True)
-        train(recommended(**given), tmp_path)
-    assert recommended(**given).world_model == "text"
-    assert (train(recommended(**given | {"steps": 2}), tmp_path) / "language").is_dir()
-    with pytest.raises(ConfigError, match="`world_model` was 'latent'"):
-        train(recommended(**given, world_model="text"), tmp_path)
-
-
 @pytest.mark.slow
 def test_text_run_resumes_with_a_device(tmp_path, caplog):
-    given = SHORT | {"steps": 1, "episodes_per_step": 2}
-    train(recommended(**given), tmp_path)
-    assert change_settings(recommended(**given), {"device": "cpu"}).world_model == "text"
-    train(recommended(**given | {"steps": 2}, device="cpu"), tmp_path)
+    given = SHORT | {"algorithm": "priorzero", "steps": 1, "episodes_per_step": 2}
+    train(build_settings(**given), tmp_path)
+    assert change_settings(build_settings(**given), {"device": "cpu"}).world_model == "text"
+    train(build_settings(**given | {"steps": 2}, device="cpu"), tmp_path)
     assert len(read_metrics(tmp_path / "metrics.jsonl")) == 2
     assert "`device` is ignored" in caplog.text
 
 
 def test_start_from_takes_the_heads(games, tmp_path):
-    given = SHORT | SMALL["latent"] | {"env": f"{games}:Guests", "language": "none"}
-    train(recommended(**given, warm_start="none"), tmp_path / "first")
+    given = SHORT | SMALL["latent"] | {"env": f"{games}:Guests", "learns_from": "reward"}
+    train(build_settings(**given | {"warm_start": "none"}), tmp_path / "first")
     trust = read_metrics(tmp_path / "first/metrics.jsonl")[-1]["trust/spread"]
-    settings = recommended(**given, start_from=str(tmp_path / "first"))
+    settings = build_settings(**given, start_from=str(tmp_path / "first"))
     with closing(find_trainer(settings)(settings, tmp_path, None)) as trainer:
         assert trainer.latent.method.heads.trust.spread == pytest.approx(trust)
         assert trainer.latent.method.heads._window.reward.max() == 100 / (
@@ -259,16 +251,11 @@ def test_start_from_takes_the_heads(games, tmp_path):
         )
 
 
-@pytest.mark.parametrize("algorithm", ["unizero", "priorzero", "priorzero-ppo"])
-def test_turn_budget_gets_no_warm_start(algorithm):
-    settings = recommended(algorithm=algorithm, max_env_steps=15)
-    assert settings.warm_start is None
-    assert settings.origin_of("warm_start").reason
-
-
 @pytest.mark.parametrize("world_model", SMALL)
 def test_run_within_warm_start_says_what_it_lacks(tmp_path, caplog, world_model):
-    settings = recommended(**SHORT | {"steps": 1}, **SMALL[world_model], warm_start={"steps": 4})
+    settings = build_settings(
+        **SHORT | {"steps": 1}, **SMALL[world_model] | {"warm_start": {"steps": 4}}
+    )
     assert "may stay untrained" in list_remarks(settings)[-1]
     train(settings, tmp_path)
     assert list(read_episodes(tmp_path)) == []
@@ -279,14 +266,14 @@ def test_run_within_warm_start_says_what_it_lacks(tmp_path, caplog, world_model)
 
 
 def test_unizero_agent_plays_text_model(tmp_path):
-    folder = str(train(recommended(**SHORT, **SMALL["text"]), tmp_path))
+    folder = str(train(build_settings(**SHORT, **SMALL["text"]), tmp_path))
     agents = UniZeroAgent(folder=folder), PriorZeroAgent(folder=folder, mode="wm")
     first, second = (play_held_out(agent, "pz/NumberLine-v0", 1) for agent in agents)
     assert next(iter(first)).steps[0].notes["values"] == next(iter(second)).steps[0].notes["values"]
 
 
 def test_text_episodes_have_seeds_and_searches(tmp_path):
-    train(recommended(**SHORT, **SMALL["text"], search="environment"), tmp_path)
+    train(build_settings(**SHORT, **SMALL["text"], search="environment"), tmp_path)
     episodes = list(read_episodes(tmp_path))
     for episode in episodes:
         with closing(make_env(episode["env"], purpose="train")) as env:
@@ -297,6 +284,6 @@ def test_text_episodes_have_seeds_and_searches(tmp_path):
 
 def test_resume_with_turn_budget_keeps_warm_start(tmp_path):
     given = SHORT | SMALL["latent"] | {"algorithm": "unizero", "steps": 2}
-    train(recommended(**given), tmp_path)
-    train(recommended(**given | {"steps": 3}, max_env_steps=999), tmp_path)
+    train(build_settings(**given), tmp_path)
+    train(build_settings(**given | {"steps": 3}, max_env_steps=999), tmp_path)
     assert "warm_start/plays_alone" in read_metrics(tmp_path / "metrics.jsonl")[2]

@@ -20,7 +20,6 @@ from pz_agents.go_explore.visits import Visit
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.search.mcts import PriorSettings, mix_prior
-from pz_agents.settings.report import list_remarks
 from pz_agents.training import checkpoint
 from pz_agents.training.run import train
 from pz_agents.unizero.root import Root, RootInput, RootPolicy
@@ -340,17 +339,3 @@ def test_a_game_whose_start_never_repeats_is_learned_with_a_warning(tmp_path, ca
 def test_another_way_to_collect_is_refused(section):
     with pytest.raises(ConfigError, match=f"`exploring` .*`{section}`"):
         settings(**{section: {}})
-
-
-@pytest.mark.parametrize("gpus", [0, 1])
-def test_a_run_says_what_chose_its_sizes_and_what_suits_jericho(monkeypatch, gpus):
-    def remarks(env="pz/Zork1-v0", **given):
-        return " ".join(list_remarks(load_trainer("unizero").Settings(env=env, **given)))
-
-    monkeypatch.setattr("torch.cuda.device_count", lambda: gpus)
-    assert "--steps without --preset chose" in remarks(steps=12)
-    assert "--steps" not in remarks(steps=12, preset="standard") + remarks()
-    assert "Take --preset recommended" in remarks()
-    assert "exploring" not in remarks(env=HOUSE)
-    assert "admissible_mode=fast" in remarks(preset="exploring")
-    assert not remarks(preset="exploring", env_kwargs={"admissible_mode": "exact"})

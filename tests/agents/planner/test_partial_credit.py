@@ -47,7 +47,7 @@ def test_it_climbs_only_without_the_credit_also_after_a_resume(drops, tmp_path, 
     values = {"algorithm": "planner", "env": f"{tmp_path}/game.py:Ladder", "width": 8, "layers": 1}
     tuning = {"drop_partial_credit": drops, "kept_graph": False, "policy_loss": 0}
     # The first step must find a win, which chance does once in 16 episodes.
-    values |= {"tuning": tuning, "episodes_per_step": 128, "seed": seed}
+    values |= {"warm_start": "none", "tuning": tuning, "episodes_per_step": 128, "seed": seed}
     settings, saved = settings_of(values), None
     for step in (1, 2, 3):
         with closing(PlannerTrainer(settings, tmp_path, saved)) as trainer:

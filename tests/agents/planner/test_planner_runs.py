@@ -15,6 +15,7 @@ from pz_agents.unizero.replay_files import read_episodes
 from pz_envs.errors import ConfigError
 
 GAMES = Path(__file__).parents[3] / "benchmarks" / "games"
+PLANNER = {"algorithm": "planner", "warm_start": "none"}
 SOKOBAN = {
     "env": "pz/Sokoban-v0",
     "env_kwargs": {"size": 5, "boxes": 1, "min_pushes": 1},
@@ -30,7 +31,7 @@ def no_plots():
 
 
 def run(folder, **values):
-    train(settings_of({"preset": "auto", **values}, "test"), folder)
+    train(settings_of(PLANNER | values, "test"), folder)
     return read_metrics(folder / "metrics.jsonl")
 
 
@@ -71,7 +72,7 @@ def test_the_world_model_learns_to_predict_new_steps_and_is_searched(tmp_path, s
 @pytest.mark.parametrize("game", [SOKOBAN, {"env": f"{GAMES / 'memory.py:Memory'}"}])
 @pytest.mark.quick
 def test_a_stopped_run_resumes_to_the_same_bytes(game, tmp_path):
-    values = {"preset": "auto", **game, "steps": 3, "episodes_per_step": 12, "updates": 3}
+    values = {**PLANNER, **game, "steps": 3, "episodes_per_step": 12, "updates": 3}
     searched = {
         "expansions": 4,
         "tuning": {"confidence": 0},
@@ -96,7 +97,7 @@ def test_the_control_does_not_search_and_the_reference_searches_the_environment(
     ("values", "words"),
     [
         ({"env": "pz/Blackjack-v0", "search": "environment"}, "hidden cards"),
-        ({"env": "pz/Countdown-v0", "algorithm": "planner"}, "lists none.*--preset recommended"),
+        ({"env": "pz/Countdown-v0", "algorithm": "planner"}, "lists none.*--algorithm grpo"),
     ],
 )
 def test_a_game_that_cannot_be_played_so_is_refused_before_the_run(values, words, tmp_path):

@@ -152,7 +152,7 @@ def test_replay_compares_the_line_with_the_game():
 def test_game_receives_only_played_commands(tmp_path):
     (tmp_path / "game.py").write_text(LOGGED_GAME)
     env, log, run = f"{tmp_path}/game.py:Corridor", tmp_path / "game.log", tmp_path / "run"
-    values = {"algorithm": "priorzero", "preset": "recommended", "env": env, "max_turns": 6}
+    values = {"algorithm": "planner", "env": env, "max_turns": 6}
     sizes = {"steps": 6, "episodes_per_step": 16, "width": 16, "layers": 1, "verdict_episodes": 0}
     settings = settings_of(values | sizes | {"warm_start": {"steps": 1}, "simulations": 16})
     assert settings.search == "mcts"

@@ -66,7 +66,7 @@ def test_an_online_phase_learns_from_its_own_turns():
 
 
 def test_a_run_says_how_often_each_model_is_trained():
-    text = forecast_updates(large(preset="standard"))
+    text = forecast_updates(large(preset="none"))
     assert "3,960 updates, and the language model up to 200, from step 51" in text
     assert "never trained" in forecast_updates(large(steps=20))
     assert "frozen" in forecast_updates(large(wm_llm_ratio=1))
@@ -74,14 +74,14 @@ def test_a_run_says_how_often_each_model_is_trained():
 
 def test_orzs_settings_are_refused_with_ranks_that_fit():
     orz = {"total_num_nodes": 8, "vllm_num_engines": 8, "colocate_all": True, "top_p": 1.0}
-    plan = memory.plan_memory(large("priorzero-ppo", "standard", **orz), NODE)
+    plan = memory.plan_memory(large("priorzero-ppo", "none", **orz), NODE)
     assert plan.learner["world model"] > 1e9
     with pytest.raises(ConfigError, match="--set learner_ranks=8"):
         memory.check_plan(plan)
 
 
 @pytest.mark.parametrize("overlap", [False, True])
-@pytest.mark.parametrize("run", [("priorzero", "paper"), ("priorzero-ppo", "standard")])
+@pytest.mark.parametrize("run", [("priorzero", "paper"), ("priorzero-ppo", "none")])
 def test_the_preset_of_a_node_fits_both_algorithms(run, overlap):
     settings = large(run[0], f"{run[1]},8x80gb-7b", overlap=overlap)
     assert settings.colocate_all != overlap

@@ -1,4 +1,4 @@
-"""Runs of the preset `recommended` where every episode has a new task."""
+"""Runs of the variant `improve`, where every episode has a new task."""
 
 import re
 from contextlib import closing
@@ -146,16 +146,17 @@ def test_inherited_heads_keep_their_inputs(tmp_path):
     assert (improve.quotes, improve.win_bonus) == (False, 0)
 
 
-def test_weight_0_plays_as_no_prior(tmp_path):
+def test_prior_of_weight_0_decides_nothing(tmp_path):
     def commands(**changes):
-        with start(recommended(env=LINE, steps=3, **changes), tmp_path) as trainer:
+        with start(recommended(env=LINE, steps=3, reader="ngrams", **changes), tmp_path) as trainer:
             take_steps(trainer)
             return [
                 list(map(trainer.latent.texts.string, one.actions))
                 for one in trainer.latent.replay.segments
             ]
 
-    assert commands(language="none") == commands(root={"llm_prior_weight": 0}) != commands()
+    unweighted = {"root": {"llm_prior_weight": 0}}
+    assert commands(model="tiny", **unweighted) == commands(**unweighted) != commands()
 
 
 def test_untrained_search_plays_the_priors_command(tmp_path):
@@ -279,4 +280,4 @@ def test_start_from_a_run_on_ngrams_warns(tmp_path, caplog):
 
 
 def test_smoke_run_samples_as_the_whole_run_does():
-    assert recommended(env=COUNTDOWN, preset="recommended,smoke").samples_commands
+    assert recommended(env=COUNTDOWN, preset="smoke").samples_commands

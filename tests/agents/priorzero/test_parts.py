@@ -130,7 +130,7 @@ def test_episodes_keep_the_visits_beside_the_graphs_targets(tmp_path):
 
 def test_part_inside_a_run_loads_only_on_request(tmp_path):
     part = f"{shutil.copy(lamps.__file__, tmp_path)}:LastCommand"
-    train(lamps.recommended(language="none", steps=1, root_policy=part), tmp_path)
+    train(lamps.recommended(model="tiny", steps=1, root_policy=part), tmp_path)
     with pytest.raises(ConfigError, match="only on request"):
         load_trained(str(tmp_path))
     agent = load_trained(str(tmp_path), root_policy=part)

@@ -49,7 +49,7 @@ def language_of(**given):
     return settings_of({"algorithm": "priorzero", **given}).language
 
 
-@pytest.mark.parametrize("given", [{"preset": "quick"}, {"preset": "standard"}, {"steps": 3}])
+@pytest.mark.parametrize("given", [{"preset": "none,quick"}, {"preset": "none"}])
 def test_priorzero_scores_a_bundled_model_behind_the_papers_prompt(given):
     assert language_of(env=LINE, model="mini", **given).kind == "score"
 

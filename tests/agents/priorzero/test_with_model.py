@@ -104,9 +104,9 @@ def test_fair_trial_breaks_ties(teacher, model, are_new, is_pretrained, prefers_
         ({"steps": 40}, 10, False),
     ],
 )
-def test_preset_sets_the_teaching_budget(given, steps, stops_early):
-    usual = {"algorithm": "priorzero", "preset": "recommended", "env": LAMPS, "model": QWEN}
-    settings = resolve(usual | {"preset_gpus": "cpu", "world_model": "text"} | given, "test")
+def test_planner_sets_the_teaching_budget(given, steps, stops_early):
+    usual = {"algorithm": "planner", "env": LAMPS, "model": QWEN}
+    settings = resolve(usual | {"preset_gpus": "cpu"} | given, "test")
     assert (settings.teaching.steps, settings.teaching.stop_early) == (steps, stops_early)
     assert settings.language.template == settings.language_learner.template
 
@@ -129,19 +129,15 @@ def test_growing_prompts_share_a_row():
     [
         ({}, True),
         ({"engines": 1, "language_learner": {"lora_rank": 8}}, True),
-        ({"preset": "recommended,smoke"}, True),
-        ({"preset_gpus": "1x24", "world_model": "text"}, True),
-        ({"preset_gpus": "1x24"}, False),
-        ({"preset": "recommended,grid"}, False),
+        ({"preset": "smoke"}, True),
+        ({"preset_gpus": "1x24"}, True),
         ({"warm_start": "none"}, False),
-        ({"wm_llm_ratio": 1}, False),
-        ({"language": {"kind": "reason"}}, False),
-        ({"algorithm": "planner"}, False),
-        ({"env": "pz/Countdown-v0"}, False),
+        ({"language_learner": None}, False),
+        ({"algorithm": "priorzero"}, False),
     ],
 )
-def test_preset_teaches_a_hub_model(given, is_taught):
-    usual = {"algorithm": "priorzero", "preset": "recommended", "env": LAMPS, "model": QWEN}
+def test_planner_teaches_a_hub_model(given, is_taught):
+    usual = {"algorithm": "planner", "env": LAMPS, "model": QWEN}
     settings = resolve(usual | {"preset_gpus": "cpu"} | given, "test")
     assert bool(settings.warm_start and settings.trains_language) == is_taught
 
@@ -190,7 +186,7 @@ def test_frozen_model_gets_ties_on_known_words(tmp_path, env, player):
 
 @pytest.mark.slow
 def test_smoke_run_has_no_trial(tmp_path):
-    policy = train(taught(preset="recommended,smoke", episodes_per_step=40), tmp_path)
+    policy = train(taught(preset="smoke", episodes_per_step=40), tmp_path)
     state = TeachingState.read(policy)
     assert state.is_taught
     assert not state.trial
@@ -224,7 +220,7 @@ def test_taught_model_plays_in_plain_transformers(run):
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["grpo", "opmd", "raft", "r3l"])
 def test_rl_starts_at_the_taught_score(run, algorithm, tmp_path):
-    given = {"algorithm": algorithm, "preset": "recommended", "steps": 1, "groups_per_step": 1}
+    given = {"algorithm": algorithm, "steps": 1, "groups_per_step": 1}
     settings = resolve(given | {"verdict_episodes": 4}, "test", from_run=run)
     assert (settings.template, settings.choose) == ("brief", False)
     assert train(settings, tmp_path).verdict.metrics()["verdict/before_success"] == 1

@@ -31,6 +31,7 @@ from pz_envs.textenv import Outcome, TextEnv
 
 PAIRS = [("", "open door"), ("", "open the red door"), ("Fetch it.", "open door")]
 LEVERS = f"{__name__}:Levers"
+PLANNER = {"algorithm": "planner", "warm_start": "none"}
 SMALL = {"env": LEVERS, "model": "tiny", "steps": 2, "max_turns": 2, "eval_episodes": 0}
 SMALL |= {"episodes_per_step": 12, "verdict_episodes": 0}
 
@@ -142,27 +143,25 @@ def test_the_prior_at_the_root_decides_which_edge_is_expanded():
 def test_size_alone_can_decide_the_kind(size, kind, monkeypatch):
     monkeypatch.setattr(short_look, "count_parameters", lambda model: size)
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    settings = settings_of(SMALL | {"algorithm": "planner"})
+    settings = settings_of(SMALL | PLANNER)
     assert short_look.choose_kind(settings.language, settings) == kind
 
 
-def test_only_the_new_spelling_takes_a_look():
+def test_only_the_planner_looks_for_its_kind_of_prior():
     def kind(**given):
         return settings_of(SMALL | given).language.kind
 
-    assert kind(algorithm="planner") == "auto"
-    assert (
-        kind(algorithm="priorzero-planner") == kind(algorithm="priorzero", preset="auto") == "own"
-    )
+    assert kind(**PLANNER) == "auto"
+    assert kind(algorithm="priorzero") == "learned"
     with pytest.raises(ConfigError, match="planner"):
-        kind(algorithm="priorzero", language={"kind": "auto"})
+        kind(algorithm="priorzero", preset="cpu", language={"kind": "auto"})
 
 
 def test_the_planner_teaches_a_model_that_plays_alone_and_then_keeps_its_scores(
     tmp_path, seed, expect
 ):
     teaching = {"learning_rate": 3e-3, "template": "brief", "accumulate": 1, "updates": 8}
-    given = SMALL | {"algorithm": "planner", "updates": 1, "steps": 3, "seed": seed}
+    given = SMALL | PLANNER | {"updates": 1, "steps": 3, "seed": seed}
     policy = train(settings_of(given | {"language_learner": teaching}), tmp_path / "run")
     assert json.loads((policy / "prior_weights.json").read_text())["kind"] == "learned"
     expect(wins(load_agent(str(policy.parent), kwargs={"mode": "prior"})), ">=", 10)
@@ -181,7 +180,7 @@ def test_the_planner_teaches_a_model_that_plays_alone_and_then_keeps_its_scores(
 @pytest.mark.parametrize(
     "given",
     [
-        {"algorithm": "planner", "updates": 1, "language_learner": {"critic": "world_model"}},
+        {**PLANNER, "updates": 1, "language_learner": {"critic": "world_model"}},
         {"algorithm": "priorzero", "preset": "debug"},
     ],
     ids=["planner", "mcts"],
@@ -211,8 +210,7 @@ class RareLever(Levers):
 
 
 def test_priorzero_samples_episodes_from_its_prior_while_wins_are_rare(cache, tmp_path):
-    given = {"algorithm": "priorzero-planner", "search": "mcts", "language": {"kind": "learned"}}
-    given |= {"env": f"{__name__}:RareLever", "episodes_per_step": 60}
+    given = {"algorithm": "priorzero", "env": f"{__name__}:RareLever", "episodes_per_step": 60}
     with closing(TextTrainer(settings_of(SMALL | given), tmp_path, None)) as trainer:
         trainer.collect(1)
         trainer.learn(1)

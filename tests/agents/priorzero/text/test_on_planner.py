@@ -16,6 +16,7 @@ from pz_agents.unizero.policy_files import make_world_model
 from pz_envs.errors import ConfigError
 from tests.support.errands import ERRANDS
 
+PLANNER = {"algorithm": "planner", "warm_start": "none"}
 SMALL = {"algorithm": "priorzero", "env": ERRANDS, "steps": 3, "max_turns": 3, "eval_episodes": 0}
 
 
@@ -43,7 +44,7 @@ def wins(agent):
 
 def test_the_prior_plays_where_the_planner_knows_nothing_yet(tmp_path):
     language = {"model": "tiny", "kind": f"{__name__}:Knowing"}
-    given = {"preset": "auto", "language": language, "steps": 1, "updates": 1}
+    given = {**PLANNER, "language": language, "steps": 1, "updates": 1}
     given["tuning"] = {"policy_loss": 0}  # the policy head would imitate the prior at once
     policy = train(settings_of(SMALL | given), tmp_path)
     player = load_trainer("priorzero-planner").player
@@ -63,8 +64,8 @@ def test_the_weight_with_the_best_returns_is_found(best):
 
 @pytest.mark.parametrize(
     "given",
-    [{"preset": "auto", "updates": 2}, {"preset": "reader", "max_updates": 3}],
-    ids=["planner", "reader"],
+    [{"updates": 2}, {"preset": "reader", "max_updates": 3}],
+    ids=["text", "reader"],
 )
 def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
     given = SMALL | given | {"model": "tiny", "episodes_per_step": 6}
