@@ -40,7 +40,7 @@ def test_a_stopped_run_reports_the_servers_dollars_and_resumes_without_paying_ag
         words = [f"{server.spec}?concurrency=2", "-n", "8", "--seeds", "0,1", "-j", "2"]
         words += ["--set", "max_turns=4"]
         said = run(*words, "--price", PRICE, "--max-usd", "1.5")
-        assert 1.5 < len(server.seen) * EACH <= 1.5 + 2 * 2 * EACH + 1e-9
+        assert 1.5 < len(server.seen) * EACH <= 1.5 + EACH + 1e-9
         assert f"${len(server.seen) * EACH:.4f} for {len(server.seen)} requests" in said
         assert "raise the limit" in said
         said = run(*words, "--price", PRICE)

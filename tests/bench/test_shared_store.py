@@ -183,7 +183,7 @@ def test_store_without_locks_refuses_a_run_and_takes_a_merge(monkeypatch, number
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(TRIES))
 def test_four_commands_share_a_store_while_one_is_killed(seed, record_property):
-    """Four cells cost $6 each, at $1 a request. At most one request of each is open."""
+    """Four cells cost $6 each, at $1 a request."""
     rng, commands, finished, lock = random.Random(seed), {}, {}, threading.Lock()
     limit, kill_at, numbers = rng.randint(13, 18), rng.randint(1, 12), itertools.count(1)
 
@@ -212,7 +212,7 @@ def test_four_commands_share_a_store_while_one_is_killed(seed, record_property):
         codes = sorted(process.wait() for process in commands.values())
         assert codes[0] == -9
         assert set(codes[1:]) <= {0, 3}
-        assert len(server.seen) <= limit + 4 + 1  # the killed request's bill is never seen
+        assert len(server.seen) <= limit + 1 + 1  # the killed request's bill is never seen
         assert len(store.read_suite(RUNS, "s").cells) == 4
         record_property("over_limit", len(server.seen) - limit)
         record_property("done", sum(cell.status == "done" for cell in store.load(RUNS)))
