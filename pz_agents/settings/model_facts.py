@@ -45,7 +45,7 @@ def look_at_model(name: str) -> ModelFacts:
             return _read_model(name, parameters or WRITES_COMMANDS, stamp)
         except ModelError:  # the run's own check says how to get it
             parameters = parameters or WRITES_COMMANDS
-    template = find_template("brief" if is_recipe else "chat")
+    template = find_template("brief" if is_recipe else NATIVE)
     context = 2048 if is_recipe else 32_768
     return ModelFacts(
         parameters, context, template, lambda text: len(text.split()) + len(text) // 8

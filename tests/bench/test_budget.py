@@ -22,7 +22,7 @@ from pz_envs.errors import ConfigError
 from tests.support.strict_server import StrictServer
 
 COUNTDOWN = "pz/Countdown-v0"
-API = "openai:gpt-4o-mini@http://localhost:1/v1"
+API = "openai:gpt-oss-20b@http://localhost:1/v1"
 
 
 def job_of(cell, state="owed"):
@@ -41,7 +41,7 @@ def keep(runs, cell, state="done"):
     return job
 
 
-@pytest.mark.parametrize("glob", ["gpt-4o*", "openai:gpt-*", "*"])
+@pytest.mark.parametrize("glob", ["gpt-oss*", "openai:gpt-*", "*"])
 def test_a_model_behind_a_server_is_priced_by_its_name_without_the_address(glob):
     price = Price(read=1, write=2)
     assert price_of(API, {"other": Price(read=9, write=9), glob: price}) == price
@@ -214,7 +214,7 @@ def test_a_plan_shows_money_for_priced_models(tmp_path, monkeypatch, capsys):
 
 def test_dollars_cannot_be_limited_for_a_served_model_without_a_price(tmp_path, make_cell):
     jobs = [job_of(make_cell("zeroshot", COUNTDOWN, [], model=API))]
-    with pytest.raises(ConfigError, match="--price 'gpt-4o-mini=READ,WRITE'"):
+    with pytest.raises(ConfigError, match="--price 'gpt-oss-20b=READ,WRITE'"):
         limits.gate(tmp_path, jobs, Limits(usd=1), {"other": Price(read=1, write=1)}, 0.0)
     limits.gate(tmp_path, jobs, Limits(tokens=1), {}, 0.0)
 

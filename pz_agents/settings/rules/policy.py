@@ -219,7 +219,7 @@ def _writes_commands(run: Draft) -> bool:
 
 
 def _find_template(run: Draft) -> str | None:
-    """Return the template of a chat model; None is `chat`."""
+    """Return the template of a chat model; None leaves it to the model and its record."""
     # Rows are imitated bare, and a user's reward may look for the think tags that `chat` asks for.
     has_format = run["reward_function"] or (run["datasets"] and imitates(run["algorithm"]))
     is_native = not has_format and suits_native(run["model"])
@@ -227,6 +227,8 @@ def _find_template(run: Draft) -> str | None:
     # compares the model with itself as a prior, so both need the same template.
     if run["choose"] and not (is_native and "grid" in split_names(run["preset"])):
         return "brief"
+    if run["reward_function"] and suits_native(run["model"]):
+        return "chat"
     return NATIVE if is_native else None
 
 

@@ -164,8 +164,8 @@ def test_training_leaves_room_for_thought(thinker, given):
     assert build(model=thinker, max_new_tokens=256, **given).max_new_tokens == 256
 
 
-def test_auto_keeps_chat(thinker):
-    assert build(model=thinker, preset="auto").template is None
+def test_reward_function_keeps_the_think_tags_of_chat(thinker):
+    assert build(model=thinker, reward_function="builtins:len").template == "chat"
 
 
 def test_recommended_keeps_the_prompt_of_a_trained_model(thinker, tmp_path):
