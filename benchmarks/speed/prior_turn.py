@@ -31,7 +31,6 @@ def answer_turns(language: dict[str, Any]) -> None:
 
     from pz_agents.models import load_model
     from pz_agents.priorzero import agent
-    from pz_agents.priorzero.settings import PriorZeroSettings
 
     if "Actor" in vars(agent):  # where the earlier checkout has them
         actor_class, make_world_model = agent.Actor, agent.make_world_model
@@ -39,9 +38,17 @@ def answer_turns(language: dict[str, Any]) -> None:
         from pz_agents.unizero.actor import Actor as actor_class
         from pz_agents.unizero.policy_files import make_world_model
 
+    from pz_agents.training.run import settings_of
+
     torch.set_num_threads(1)
-    values = {"env": "pz/Zork1-v0", "preset": "quick", "device": "cpu", "max_turns": 1000}
-    settings = PriorZeroSettings.model_validate({**values, "language": language})
+    values = {
+        "algorithm": "priorzero",
+        "env": "pz/Zork1-v0",
+        "preset": "none,quick",
+        "device": "cpu",
+        "max_turns": 1000,
+    }
+    settings = settings_of({**values, "language": language})
     prior = settings.prior(load_model(language["model"], device="cpu"))
     world, texts = make_world_model(settings)
     actor = actor_class(world.eval(), texts, settings, slots=1, explore=True, prior=prior)

@@ -18,6 +18,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 
 from pz_agents.models import load_model, model_folder
 from pz_agents.priorzero.settings import PriorZeroSettings
+from pz_agents.training.run import settings_of
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.policy_files import make_world_model
 
@@ -54,7 +55,7 @@ def main() -> None:
     network = AutoModelForCausalLM.from_config(config, dtype="float32")
     turns = list(walk_through(TURNS))[1:]
     values = {"algorithm": "priorzero", "env": "pz/Zork1-v0", "preset": arguments.preset}
-    settings = PriorZeroSettings.model_validate(values | {"language": {"model": arguments.model}})
+    settings = settings_of(values | {"language": {"model": arguments.model}})
     with tempfile.TemporaryDirectory() as folder:
         network.save_pretrained(folder)
         AutoTokenizer.from_pretrained(source).save_pretrained(folder)

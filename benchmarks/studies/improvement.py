@@ -1,4 +1,4 @@
-"""Measures what each part of PriorZero's preset `recommended` adds, where tasks are ever new.
+"""Measures what each part of PriorZero's variant `improve` adds, where tasks are ever new.
 
     python benchmarks/studies/improvement.py priorzero,frozen countdown,math --seeds 11,12,13
     python benchmarks/studies/improvement.py          # the table of the stored results
@@ -144,7 +144,7 @@ def measure_grpo(game: Game, settings: Any, tasks: Sequence[int], folder: Path) 
         shared["learning_rate"] = 2e-4  # the preset's rate is for batches of 128 episodes
     policy = pz_agents.train(
         algorithm="grpo",
-        preset="recommended",
+        variant="improve",
         groups_per_step=settings.episodes_per_step // 4,
         group_size=4,
         verdict_episodes=0,
@@ -200,7 +200,7 @@ def measure_search(
 def measure(row: str, name: str, seed: int, tuned: list[str] | None) -> dict[str, Any]:
     """Return the line of one run. Scores are in whole percent, by task."""
     game = GAMES[name]
-    given = {"algorithm": "priorzero", "preset": "recommended", "steps": 16, "seed": seed}
+    given = {"algorithm": "priorzero", "variant": "improve", "steps": 16, "seed": seed}
     given |= game.settings
     given = merge_settings(given, ROWS[row])
     tasks = range(game.episodes)

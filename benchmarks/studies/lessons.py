@@ -48,8 +48,7 @@ def teach(without: str, seed: int, run: Path) -> None:
     """Train in ``run``, without the first trial and the guided search, which teach nothing."""
     with WITHOUT[without]:
         pz_agents.train(
-            algorithm="priorzero",
-            preset="recommended",
+            algorithm="planner",
             env=ENV,
             model="HuggingFaceTB/SmolLM2-135M-Instruct",
             seed=seed,

@@ -32,6 +32,7 @@ from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.models import load_model
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer
+from pz_agents.training.run import settings_of
 from pz_agents.worldmodel.texts import Texts
 from pz_bench.stats import percentile_interval
 from pz_envs.catalog import make_env
@@ -57,8 +58,15 @@ def make_settings(
     """Return the study's settings; unless ``asked`` otherwise, a model reads a short transcript."""
     asked = asked or {"kind": "transcript", "reduction": "sum", "history": 2}
     language = model and {"model": model, **asked}
-    return PriorZeroSettings(
-        env=ENV, env_kwargs=ENV_KWARGS, preset="exploring", language=language, **changes
+    return settings_of(
+        dict(
+            algorithm="priorzero",
+            env=ENV,
+            env_kwargs=ENV_KWARGS,
+            preset="exploring",
+            language=language,
+            **changes,
+        )
     )
 
 

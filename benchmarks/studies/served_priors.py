@@ -42,8 +42,8 @@ from prior_quality import SyntheticPrior, count_steps, summarise
 from pz_agents.acting._rooms import Rooms
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.priorzero.proposals import DIRECTIONS, normalize_command
-from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer
+from pz_agents.training.run import settings_of
 from pz_envs.catalog import make_env
 from pz_envs.jericho._stories import find_story_and_engine
 from pz_envs.jericho.grammar import read_vocabulary
@@ -209,12 +209,15 @@ def make_rule(env_id: str) -> Writer:
 def train_and_score(study: Study, language: dict[str, Any] | None, seed: int) -> dict[str, float]:
     """Return the best score in training, the score of one evaluation, and what the run did."""
     lists = {"admissible_mode": study.lists} if study.lists else {"admissible_commands": False}
-    settings = PriorZeroSettings(
-        env=study.env,
-        env_kwargs={"fixed_seed": True, "isolated": False, **lists},
-        preset="exploring",
-        language=language and {"propose": "always", **language},
-        seed=seed,
+    settings = settings_of(
+        dict(
+            algorithm="priorzero",
+            env=study.env,
+            env_kwargs={"fixed_seed": True, "isolated": False, **lists},
+            preset="exploring",
+            language=language and {"propose": "always", **language},
+            seed=seed,
+        )
     )
     with (
         tempfile.TemporaryDirectory() as out,

@@ -10,7 +10,7 @@ import pytest
 from gymnasium.envs.registration import EnvSpec, registry
 from old_cells import store_old_cell
 
-from pz_agents.training.configure import presets
+from pz_agents.settings import presets
 from pz_agents.training.run import write_settings
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, ids, training_settings
@@ -70,8 +70,8 @@ def retune(monkeypatch):
         return {**values, **inner, **({"learning_rate": rate / 2} if rate else {})}
 
     def retune():
-        table = halve(presets._table())
-        monkeypatch.setattr(presets, "_table", lambda: table)
+        read = presets._read
+        monkeypatch.setattr(presets, "_read", lambda file: halve(read(file)))
 
     return retune
 

@@ -63,7 +63,15 @@ RECOMMENDED = {
     **{"keep_checkpoints": 1, "network": FRONTIER["network"]},
 }
 PLANNER = {
-    **{"preset": "auto", "steps": 2, "width": 8, "layers": 1, "learning_rate": 0.02, "updates": 8},
+    **{
+        "algorithm": "planner",
+        "warm_start": "none",
+        "steps": 2,
+        "width": 8,
+        "layers": 1,
+        "learning_rate": 0.02,
+        "updates": 8,
+    },
     **{"max_turns": 6, "expansions": 8, "verdict_episodes": 4, "keep_checkpoints": 1},
 }
 PLANNERS = {

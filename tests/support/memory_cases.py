@@ -22,6 +22,7 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 from transformers import AutoModelForCausalLM, Qwen2Config
+from written_out import written_out
 
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.learner.critic import policy_and_critic
@@ -149,7 +150,7 @@ def write_case(case: Case, folder: Path) -> TrainSettings:
     values = {"env": "pz/Countdown-v0", "steps": 2, "model": str(folder), "engines": 1}
     values |= {"precision": "bfloat16", "gradient_checkpointing": True}
     values |= {"max_tokens_per_microbatch": case.tokens}
-    return TrainSettings.model_validate({**values, **case.settings})
+    return written_out(TrainSettings, {**values, **case.settings})
 
 
 def make_updaters(settings: TrainSettings, shards: Shards | None, device: str = "cpu") -> list[Any]:

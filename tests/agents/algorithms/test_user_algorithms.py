@@ -17,9 +17,8 @@ from pz_agents.algorithms import (
 from pz_agents.errors import WrongAgentError
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.sdk.loading import complete_name, load_agent
+from pz_agents.settings import resolve
 from pz_agents.settings.earlier_runs import read_settings
-from pz_agents.training.configure.loading import resolve_from
-from pz_agents.training.configure.sources import resolve
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of
 from pz_agents.tune import trial_settings
@@ -88,7 +87,7 @@ def test_a_run_from_another_run_resumes_after_its_project_has_moved(micro, file,
 
     def second(steps):
         given = {**SMALL, "algorithm": "./mine.py:MINE", "steps": steps}
-        return settings_of(resolve_from(Path("runs/first"), given), "")
+        return resolve(given, from_run=Path("runs/first"))
 
     train_both(second(1), Path("runs/second"))
     moved = Path(shutil.move(file.parent, file.parents[1] / "moved"))
@@ -146,8 +145,8 @@ def test_a_variant_gets_the_presets_of_the_algorithm_that_it_changes(file, base)
         f"from pz_agents.algorithms import grpo, {base}\n"
         f"MINE = {base}.{base.upper()}._replace(loss=lambda t, options: grpo.loss(t, options))\n"
     )
-    mine = resolve({"algorithm": "./mine.py:MINE", "env": SMALL["env"]})
-    assert {**mine, "algorithm": base} == resolve({"algorithm": base, "env": SMALL["env"]})
+    mine = dict(resolve({"algorithm": "./mine.py:MINE", "env": SMALL["env"]}))
+    assert {**mine, "algorithm": base} == dict(resolve({"algorithm": base, "env": SMALL["env"]}))
     assert imitates("./mine.py:MINE") == (base == "sft")
 
 

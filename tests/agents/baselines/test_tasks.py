@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from written_out import written_out
 
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import load_weights
@@ -35,7 +36,7 @@ def settings(preset="tasks", **changes):
         "learner": {"learning_rate": 5e-3, "target_rate": 0.1},
         "replay": {"horizon": 2},
     }
-    return LatentSettings.model_validate({"preset": preset, **values, **changes})
+    return written_out(LatentSettings, {"preset": preset, **values, **changes})
 
 
 @pytest.fixture(scope="module")

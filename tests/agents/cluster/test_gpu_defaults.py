@@ -14,6 +14,7 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from stored_samples import store_config
 from transformers import Qwen2Config
+from written_out import written_out
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.cluster.engine import Engine, engine_model
@@ -31,9 +32,9 @@ from pz_agents.models.weights.adapters import add_adapter, has_adapter, merged_s
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.sources import resolve
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import settings_of
+from pz_agents.training.settings import TrainSettings
 from pz_agents.unizero.policy_files import choose_device
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows
@@ -42,7 +43,7 @@ ONE_CARD = Machine.parse("1x24")
 
 
 def settings(**given):
-    return settings_of(resolve({"env": "pz/Countdown-v0", **given}), "test")
+    return written_out(TrainSettings, {"env": "pz/Countdown-v0", "steps": 200, **given})
 
 
 # The old log-probs.

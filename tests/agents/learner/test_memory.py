@@ -9,6 +9,7 @@ import pytest
 import torch
 from memory_cases import KL, PPO, Case, make_updaters, measure, update, write_case
 from transformers import GPT2Config
+from written_out import written_out
 
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory import (
@@ -35,7 +36,7 @@ SHARED = {"colocate_all": True, "engines": 4, "learner_ranks": 4}
 
 
 def study(preset="qwen2.5-7b", **changes):
-    return TrainSettings(preset=f"study,scienceworld,grpo-paper,{preset}", **changes)
+    return written_out(TrainSettings, preset=f"study,scienceworld,grpo-paper,{preset}", **changes)
 
 
 @pytest.mark.parametrize(
@@ -141,7 +142,7 @@ def test_long_rows_that_do_not_fit_are_told_and_not_refused():
 
 
 def test_advice_prices_changes_and_says_which_ones_the_run_can_go_on_with():
-    text = advice(TrainSettings(preset="tiny-countdown"), 300)
+    text = advice(written_out(TrainSettings, preset="tiny-countdown"), 300)
     now, *prices = map(float, re.findall(r"([\d.]+) MB", text))
     assert max(prices) < now
     assert re.search(r"go on: .*another folder: lora_rank=16 \(", text)
@@ -158,7 +159,9 @@ def test_another_architecture_has_no_plan_no_limit_and_advice_without_prices(tmp
 
 def plan_on_trl(**changes):
     presets = "r3l-study,r3l-alfworld,grpo,qwen2.5-7b,8x80gb-7b"
-    settings = TrainSettings(preset=presets, backend="trl", options={"beta": 0.01}, **changes)
+    settings = written_out(
+        TrainSettings, preset=presets, backend="trl", options={"beta": 0.01}, **changes
+    )
     return plan_memory(settings, Machine.parse("8x80"))
 
 

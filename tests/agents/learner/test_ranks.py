@@ -27,6 +27,7 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 import rank_toy
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
+from written_out import written_out
 
 from pz_agents.cluster.engine import Engine
 from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
@@ -329,7 +330,9 @@ def test_in_bfloat16_the_master_weights_keep_small_updates(team, model, toy, lor
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_ranks_teach_priorzeros_language_model_as_one_process_does(team, model, lora_rank):
     learner = {"sft_weight": 0.5, "learning_rate": 1e-4, "lora_rank": lora_rank}
-    chosen = PriorZeroSettings(env="pz/Detective-v0", preset="debug", language_learner=learner)
+    chosen = written_out(
+        PriorZeroSettings, env="pz/Detective-v0", preset="debug", language_learner=learner
+    )
     ((joined, alone),) = pairs(team, model, chosen, make_learners)
     decisions = [
         Decision(row.ids, (row.ids[:2], row.ids[2:5]), np.array([number, 0]), number % 2, number)

@@ -166,7 +166,7 @@ def test_a_matrix_is_planned_with_the_measured_tokens(lab, tmp_path, capsys):
 
 def test_a_priors_prompts_grow_with_its_history(lab):
     def rehearse_prior(history):
-        values = {"algorithm": "priorzero", "preset": "standard", "env": lab["env"]}
+        values = {"algorithm": "priorzero", "preset": "v2", "env": lab["env"]}
         values["language"] = {"model": lab["model"], "history": history}
         return PriorRehearser().run(settings_of(values), Machine())
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
+from written_out import written_out
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
@@ -192,7 +193,7 @@ def test_the_language_learner_changes_a_transcript_priors_favourite():
 
 def test_in_priorzero_ppo_a_reply_to_a_transcript_is_one_command(model):
     language = {"model": "mini-prior", "kind": "transcript", "history": 2}
-    settings = PpoSettings(env=LINE, steps=1, language=language)
+    settings = written_out(PpoSettings, env=LINE, steps=1, language=language)
     prior = settings.prior(model)
     text, ids = prior.prompt(CELLAR)
     assert (text, ids.tolist()) == (write_transcript(CELLAR), prior.prefix(CELLAR).tolist())

@@ -11,6 +11,7 @@ import time
 
 import fleet_toy
 import pytest
+from written_out import written_out
 
 from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
 from pz_agents.priorzero.ppo.settings import PpoSettings
@@ -59,7 +60,7 @@ def cluster(probe):
 
 def of_hybrid(**changes):
     given = {"env": "pz/Detective-v0", "preset": "debug"}
-    return PpoSettings.model_validate(given | changes).training()
+    return written_out(PpoSettings, given | changes).training()
 
 
 def of_fleet(**changes):

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
+from written_out import written_out
 
 from pz_agents.acting.policy_files import policy_folder
 from pz_agents.acting.root_prior import PriorInput
@@ -77,7 +78,7 @@ def settings(model, **changes):
             "precision": "float32",
         },
     }
-    return PriorZeroSettings.model_validate(common(**values) | changes)
+    return written_out(PriorZeroSettings, common(**values) | changes)
 
 
 @pytest.fixture(scope="module")
@@ -404,7 +405,7 @@ def test_a_frozen_encoder_reads_every_state_once(tmp_path, encoder, monkeypatch)
     )
 
     def given(steps):
-        return LatentSettings.model_validate(common(steps=steps, text_encoder=str(encoder)))
+        return written_out(LatentSettings, common(steps=steps, text_encoder=str(encoder)))
 
     train(given(3), whole)
     assert len(read) == len(set(read)) > 0
@@ -433,7 +434,7 @@ def test_both_halves_learn_by_their_shares_in_every_step():
 
 def test_each_half_learns_only_in_the_steps_that_are_its_own():
     given = {"env": HOUSE, "steps": 6, "replay_ratio": 1, "wm_llm_ratio": 0.5, "llm_every": 3}
-    chosen = PriorZeroSettings(**given, phase="parallel", wm_every=2)
+    chosen = written_out(PriorZeroSettings, **given, phase="parallel", wm_every=2)
     phases, taken = PriorZeroSchedule(chosen), []
     for step in range(1, 7):
         phases.add_turns(10)
@@ -441,11 +442,11 @@ def test_each_half_learns_only_in_the_steps_that_are_its_own():
         phases.record(taken[-1])
     assert taken == [(0, 0), (20, 0), (0, 30), (20, 0), (0, 0), (20, 30)]
     with pytest.raises(ConfigError, match="`llm_every` is 3, but in phase `alternating`"):
-        PriorZeroSettings(**given, phase="alternating")
+        written_out(PriorZeroSettings, **given, phase="alternating")
 
 
 def test_a_stretch_is_as_long_as_the_ratio_says():
-    given = PriorZeroSettings(env=HOUSE, steps=1)
+    given = written_out(PriorZeroSettings, env=HOUSE, steps=1)
     phases = PriorZeroSchedule(given)
     phases.load_state({"wm_turns": 5000, "llm_turns": 5000, "stretch": 1500})
     found = phases.due(1)
@@ -460,7 +461,7 @@ def test_a_stretch_is_as_long_as_the_ratio_says():
 
 @pytest.mark.parametrize("changes", [{"language": None}, {"language_learner": None}])
 def test_what_is_not_trained_has_no_phase(changes):
-    given = PriorZeroSettings(env=HOUSE, steps=1, **changes)
+    given = written_out(PriorZeroSettings, env=HOUSE, steps=1, **changes)
     phases = PriorZeroSchedule(given)
     phases.load_state({"wm_turns": 100, "llm_turns": 100, "stretch": 10**6})
     assert phases.collects
@@ -468,45 +469,48 @@ def test_what_is_not_trained_has_no_phase(changes):
 
 
 def test_presets_go_together_over_the_papers_method(monkeypatch):
-    paper = PriorZeroSettings(env=HOUSE, steps=1)
+    paper = written_out(PriorZeroSettings, env=HOUSE, steps=1)
     assert (paper.network.embed, paper.phase, paper.language_learner.critic) == (
         768,
         "alternating",
         "world_model",
     )
-    both = PriorZeroSettings(env=HOUSE, preset="quick,lora", network={"layers": 1})
+    both = written_out(PriorZeroSettings, env=HOUSE, preset="quick,lora", network={"layers": 1})
     assert (both.steps, both.network.embed, both.network.layers) == (12, 96, 1)
     assert both.language_learner.lora_rank == 16
     for first, second in (("quick", "pure"), ("debug", "pure"), ("quick", "sft"), ("quick", "v1")):
-        given = PriorZeroSettings(env=HOUSE, preset=f"{first},{second}")
-        turned = PriorZeroSettings(env=HOUSE, preset=f"{second},{first}")
+        given = written_out(PriorZeroSettings, env=HOUSE, preset=f"{first},{second}")
+        turned = written_out(PriorZeroSettings, env=HOUSE, preset=f"{second},{first}")
         assert given.model_dump(exclude={"preset"}) == turned.model_dump(exclude={"preset"})
         assert (given.language is None) == (second == "pure")
-    old = PriorZeroSettings(env=HOUSE, steps=1, preset="v1")
+    old = written_out(PriorZeroSettings, env=HOUSE, steps=1, preset="v1")
     assert (old.language.kind, old.root.mode, old.phase) == ("generate", "replace", "parallel")
     assert (old.language_learner.sft_weight, old.language_learner.rft_weight) == (0.5, 0.3)
-    assert PriorZeroSettings(env=HOUSE, steps=1, preset="sft").language_learner.rft_weight == 0.0
+    assert (
+        written_out(PriorZeroSettings, env=HOUSE, steps=1, preset="sft").language_learner.rft_weight
+        == 0.0
+    )
     for value in ("1", "True"):
         monkeypatch.setenv("DEBUG_MODE", value)
-        assert PriorZeroSettings(env=HOUSE).steps == 3
-    assert PriorZeroSettings(env=HOUSE, preset="quick").steps == 12
+        assert written_out(PriorZeroSettings, env=HOUSE).steps == 3
+    assert written_out(PriorZeroSettings, env=HOUSE, preset="quick").steps == 12
     with pytest.raises(ConfigError, match="Did you mean `quick`"):
-        PriorZeroSettings(env=HOUSE, preset="quik")
+        written_out(PriorZeroSettings, env=HOUSE, preset="quik")
 
 
 def test_without_a_language_model_it_is_unizero(tmp_path):
     values = common(steps=2, eval_episodes=1)
-    train(LatentSettings.model_validate(values), tmp_path / "unizero")
+    train(written_out(LatentSettings, values), tmp_path / "unizero")
     pure = {"language": None, "learner": values["learner"] | {"max_grad_norm": 10.0}}
     pure["learner"]["loss"] = {"entropy_weight": 5e-3}
     pure["replay"] = values["replay"] | {"alpha": 0.6}
-    train(PriorZeroSettings.model_validate(values | pure), tmp_path / "pure")
+    train(written_out(PriorZeroSettings, values | pure), tmp_path / "pure")
     assert same(world_of(tmp_path / "unizero"), world_of(tmp_path / "pure"))
     with pytest.raises(ConfigError, match="no language model"):
         PriorZeroAgent(folder=str(tmp_path / "pure"), mode="llm")
 
 
 def test_a_run_of_another_algorithm_is_not_gone_on_with(tmp_path, micro):
-    train(LatentSettings.model_validate(common(steps=1)), tmp_path)
+    train(written_out(LatentSettings, common(steps=1)), tmp_path)
     with pytest.raises(ConfigError, match=r"`algorithm` was 'unizero'"):
         train(settings(micro), tmp_path)

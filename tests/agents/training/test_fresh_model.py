@@ -16,6 +16,7 @@ from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
 from pz_agents.settings import resolve
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.schedules import EarlyStopping, Stopper
 from pz_envs.errors import ConfigError
 
@@ -36,8 +37,9 @@ train(settings_of({values!r}), sys.argv[1], on_progress=kill)
 
 
 def build(folder=None, **given):
-    values = {"env": f"{GAME}:Boxes", "preset": "recommended", **given}
-    return resolve(values, "test", folder=folder)
+    values = {"env": f"{GAME}:Boxes", "algorithm": "grpo", **given}
+    settings = resolve(values, "test")
+    return keep_stored_values(settings, folder, "auto") if folder else settings
 
 
 def read_weights(policy):

@@ -18,9 +18,9 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 from pz_agents import cli
 from pz_agents.commands.train_options import choose_settings
 from pz_agents.policy_records.trained_tasks import chat_key, count_trained, read_trained, task_key
+from pz_agents.settings import resolve
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_tensors
-from pz_agents.training.configure.sources import resolve
 from pz_agents.training.inputs import Inputs
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
@@ -249,4 +249,4 @@ def test_the_turn_limit_is_named_where_it_decides_what_is_learned(imitates, metr
     ],
 )
 def test_the_default_rate_fits_the_algorithm_and_the_size(given, rate):
-    assert resolve({"algorithm": "sft", **given})["learning_rate"] == rate
+    assert resolve({"algorithm": "sft", "env": "pz/NumberLine-v0", **given}).learning_rate == rate

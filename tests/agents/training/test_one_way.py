@@ -1,4 +1,4 @@
-"""The command line, Python and a matrix give a run the same settings; and the preset `auto`."""
+"""The command line, Python and a matrix give a run the same settings."""
 
 import json
 import random
@@ -10,9 +10,7 @@ from typer.testing import CliRunner
 from pz_agents.cli import app
 from pz_agents.commands.train_options import choose_settings, explain_unknown_word
 from pz_agents.settings import resolve
-from pz_agents.settings.report import list_remarks
-from pz_agents.training.configure import auto
-from pz_agents.training.configure.loading import parse_run_settings
+from pz_agents.settings.rules import policy
 from pz_agents.training.resuming import check_resumable, keep_stored_values
 from pz_agents.training.run import settings_of, write_settings
 from pz_bench.cell import training_settings
@@ -53,14 +51,14 @@ def draw(rng):
     optional = {"max_turns": [2, 30, 100], "steps": [3, 50], "eval_episodes": [4]}
     if rng.random() < 0.3:
         values["algorithm"] = rng.choice(["unizero", "priorzero", "planner"])
-        values["preset"] = "auto" if values["algorithm"] == "planner" else "quick"
+        values["preset"] = "smoke" if values["algorithm"] == "planner" else "quick"
         if values["algorithm"] == "priorzero":
             optional |= {"model": ["mini"], "learner": [{"discount": 0.5, "td_steps": 2}]}
     else:
         values["algorithm"] = rng.choice(["grpo", "dapo", "ppo", "sft", "gigpo"])
         values["model"] = rng.choice(["tiny", "mini", "mini-shop"])
         optional |= {
-            "preset": ["auto", "auto,smoke", "quick", "gpu-lora", "countdown3"],
+            "preset": ["recommended", "smoke", "quick", "gpu-lora", "countdown3"],
             "learning_rate": [3e-5],
             "choose": [True, "whole"],
             "envs": [["pz/Blackjack-v0"]],
@@ -80,22 +78,15 @@ def test_the_same_choices_give_the_same_settings_everywhere(seed):
         assert resolved[name] == values[name]
 
 
-def test_python_takes_the_presets_that_match():
+def test_python_takes_the_default():
     run = settings_of({"env": BOXES, "model": "tiny", "algorithm": "dapo"})
-    assert (run.learning_rate, run.max_turns, run.warmup_updates) == (1.5e-4, 50, 20)
+    assert (run.learning_rate, run.warmup_updates) == (2e-4, 20)
     assert settings_of({"env": BOXES, "steps": 1, "preset": "none"}).learning_rate == 1e-6
-
-
-def test_a_small_model_without_a_rate_gets_a_warning(caplog):
-    settings_of({"env": LINE, "model": "mini-shop", "learning_rate": 1e-6})
-    assert "learning_rate" not in caplog.text
-    settings_of({"env": LINE, "model": "mini-shop"})
-    assert "`learning_rate` is its default" in caplog.text
 
 
 def test_a_run_that_took_no_matching_preset_resumes_as_it_began(tmp_path):
     values = {"env": SUMS, "envs": [BOXES], "model": "mini", "algorithm": "dapo", "steps": 2}
-    began = parse_run_settings(values, "an earlier release")
+    began = settings_of(values | {"preset": "none"})
     store_config(tmp_path, began.resolved())
     resumed = keep_stored_values(settings_of(values), tmp_path, "auto")
     check_resumable(began.resolved(), resumed, "run")
@@ -115,7 +106,7 @@ def test_train_mixes_the_environments_of_a_repeated_option():
     [
         ("ppo", "algorithm"),
         (LINE, "env"),
-        ("auto", "preset"),
+        ("quick", "preset"),
         ("a.csv", "data"),
         ("a.toml", "config"),
     ],
@@ -126,24 +117,15 @@ def test_a_bare_word_is_answered_with_its_option(word, option):
 
 def test_help_lists_the_presets():
     shown = CliRunner().invoke(app, ["train", "--help"]).stdout
-    assert all(name in shown for name in ("auto", "gpu-16gb", "tiny-countdown", "frontier"))
-    assert shown.index("--preset recommended") < shown.index("Options:")
-    assert shown.index("Begin with:") < shown.index("Examples:") < shown.index("Other presets")
+    assert all(name in shown for name in ("gpu-16gb", "tiny-countdown", "frontier"))
+    assert shown.index("Examples:") < shown.index("Presets (")
 
 
 def automatic(**values):
-    return settings_of({"preset": "auto", "model": "mini", "env": LINE, **values})
+    return settings_of({"model": "mini", "env": LINE, **values})
 
 
-def test_auto_is_the_planner_unless_a_model_or_an_algorithm_is_named():
-    alone = by_command({"preset": "auto", "env": LINE})
-    assert alone.algorithm == "planner"
-    assert "planner" in list_remarks(alone)[0]
-    assert automatic().algorithm == "grpo"
-    assert settings_of({"preset": "auto", "env": LINE, "algorithm": "rloo"}).model == "mini"
-
-
-def test_auto_chooses_by_the_commands_and_the_engine():
+def test_default_chooses_by_the_commands_and_the_engine():
     assert (automatic().choose, automatic(env=BOXES).choose) == ("whole", True)
     assert automatic(env=BOXES, engines=1).choose == "whole"
     free = automatic(env=SUMS)
@@ -151,26 +133,24 @@ def test_auto_chooses_by_the_commands_and_the_engine():
     assert automatic(env_kwargs={"max_position": 40}).max_turns > automatic().max_turns
 
 
-def test_what_the_user_set_wins_over_auto():
-    run = automatic(preset="auto,smoke", choose=False, max_turns=3)
+def test_what_the_user_set_wins_over_the_default():
+    run = automatic(preset="smoke", choose=False, max_turns=3)
     assert (run.choose, run.max_turns, run.steps, run.group_size) == (False, 3, 2, 2)
-    assert list_remarks(run) == [
-        "preset auto chose: max_new_tokens=8 learning_rate=0.0002 warmup_updates=5"
-    ]
+    assert (run.max_new_tokens, run.learning_rate, run.warmup_updates) == (8, 2e-4, 5)
 
 
-@pytest.mark.parametrize(("gigabytes", "rank", "rate"), [(80, 0, 1e-6), (16, 16, 1e-4)])
-def test_auto_fits_a_large_model_to_the_gpu(gigabytes, rank, rate):
+@pytest.mark.parametrize(("gigabytes", "rank", "rate"), [(80, 32, 1e-5)])
+def test_default_fits_a_large_model_to_the_gpu(gigabytes, rank, rate):
     run = automatic(model="lab/chat-1.5b", preset_gpus=f"1x{gigabytes}")
     assert (run.lora_rank, run.learning_rate, run.choose, run.steps) == (rank, rate, False, 200)
 
 
 def test_a_resumed_run_does_not_choose_again(tmp_path, monkeypatch):
-    values = {"preset": "auto", "model": "mini", "env": LINE}
+    values = {"model": "mini", "env": LINE}
     began = automatic()
     write_settings(tmp_path, began)
-    monkeypatch.setattr(auto, "_size_run", lambda *_: (16, 7))
-    assert automatic().steps == 7
+    monkeypatch.setattr(policy, "SMALL_MODEL", 0)
+    assert automatic().steps == 20
     assert by_command(values, tmp_path).resolved() == began.resolved()
     assert keep_stored_values(automatic(), tmp_path, "auto").resolved() == began.resolved()
     assert by_command(values | {"steps": 99}, tmp_path).steps == 99

@@ -43,18 +43,24 @@ def test_why_prints_each_value_with_its_origin():
 @pytest.mark.parametrize(
     ("command", "line"),
     [
-        (LINE, "learning_rate = 0.00015 (matching preset tiny)"),
-        (f"{LINE} --model mini --preset auto", "choose = whole (preset auto)"),
-        (f"{LINE} --preset auto", "algorithm = planner (default of auto)"),
-        (f"{LINE} --algorithm sft --model a/b-8b", "learning_rate = 1e-05 (the model's size)"),
-        (f"{LINE} --env pz/Sokoban-v0", "envs.0.max_turns = 50 (follows from other settings)"),
+        (f"{LINE} --model tiny", "learning_rate = 0.0002 (chosen by pz: the model's size)"),
+        (f"{LINE} --model mini", "choose = whole (chosen by pz"),
+        (f"{LINE}", "algorithm = planner (chosen by pz"),
+        (
+            f"{LINE} --algorithm sft --model a/b-8b",
+            "learning_rate = 1e-05 (chosen by pz: the model's size)",
+        ),
+        (f"{LINE} --algorithm grpo --env pz/Countdown-v0", "envs.0.max_turns = 1 (chosen by pz"),
         (f"{LINE} --algorithm dapo --set reward_model=m", "options.max_rounds = 1 (follows from"),
         (f"{PRIORZERO} --model mini", "language.model = mini (given)"),
-        (f"{PRIORZERO} --set overlap=true", "off_policy = 1 (follows from other settings)"),
-        ("--from played", "temperature = 0.5 (the model's play record)"),
+        (
+            f"{PRIORZERO} --preset cpu --set overlap=true",
+            "off_policy = 1 (follows from other settings)",
+        ),
+        ("--from played", "temperature = 0.5 (chosen by pz: the model's play record)"),
         ("--from played", "env = pz/NumberLine-v0 (given by --from)"),
-        ("--out played", "group_size = 8 (stored run: default)"),
-        ("--data sums.csv --epochs 1", "steps = 5 (given)"),
+        ("--out played", "group_size = 8 (stored run: "),
+        ("--model tiny --data sums.csv --epochs 1", "steps = 5 (given)"),
     ],
 )
 def test_every_kind_of_source_is_named(command, line):
@@ -95,51 +101,25 @@ def test_a_run_without_a_memory_plan_is_sent_to_the_plan_of_costs():
 
 
 def test_origins_are_neither_compared_nor_pickled():
-    from_preset, given = build(LINE), build(f"{LINE} --set learning_rate=0.00015")
+    from_preset, given = build(LINE), build(f"{LINE} --set slots=32")
     assert from_preset == given
     assert b"origins" not in pickle.dumps(from_preset)
-    assert pickle.loads(pickle.dumps(from_preset)).origin_of("learning_rate") == USER
+    assert pickle.loads(pickle.dumps(from_preset)).origin_of("slots") == USER
 
 
 @pytest.mark.parametrize(
     ("command", "said"),
     [
-        (LINE, "tiny, trained"),
-        (PRIORZERO, "mini-prior, frozen"),
+        (f"{LINE} --algorithm grpo", "mini, trained"),
+        (f"{PRIORZERO} --preset cpu", "mini-prior, frozen"),
         (f"{PRIORZERO} --model mini", "mini, frozen"),
         (f"{PRIORZERO} --model mini --preset gpu", "mini, trained"),
-        (f"{PRIORZERO} --preset pure", "none"),
-        (f"{LINE} --algorithm planner --model mini", "mini, frozen"),
-        (f"{LINE} --algorithm planner", "none"),
+        (f"{LINE} --algorithm planner --model mini", "mini, trained"),
+        (f"{LINE} --algorithm planner", "none, warm start"),
     ],
 )
 def test_the_first_line_says_whether_the_language_model_is_trained(command, said):
     assert f"| language model {said} |" in _start_line(build(command), Path("run"))
-
-
-@pytest.mark.parametrize(
-    ("command", "warns"),
-    [
-        (LINE, True),
-        (f"{PRIORZERO} --steps 12", True),
-        (f"{PRIORZERO} --preset lora", True),
-        (f"{LINE} --model tiny", False),
-        (f"{LINE} --preset smoke", False),
-        ("--preset tiny-countdown", False),
-        (f"{PRIORZERO} --preset debug --steps 12", False),
-        (PRIORZERO, False),
-    ],
-)
-def test_a_run_that_is_no_trial_is_warned_of_the_default_toy(command, warns):
-    assert ("`tiny`, a toy" in " ".join(list_remarks(build(command)))) == warns
-
-
-def test_a_preset_that_overrides_anothers_method_is_named():
-    def remarks(words):
-        return " ".join(list_remarks(build(f"{PRIORZERO} --model mini --preset {words}")))
-
-    assert "preset paper: `language.kind` is own (preset cpu), not reason" in remarks("paper,cpu")
-    assert "no longer" not in remarks("paper,lora") + remarks("paper --set language.kind=score")
 
 
 @pytest.mark.parametrize(

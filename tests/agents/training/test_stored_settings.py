@@ -1,6 +1,5 @@
 """A resumed run keeps every value that the user does not give, and refuses their changes."""
 
-import copy
 import json
 import shutil
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 import pytest
 from stored_samples import store_config
 from train_commands import build
+from written_out import written_out
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer
@@ -16,10 +16,10 @@ from pz_agents.methods import TRAINER_PLACES
 from pz_agents.models import tiny_folder
 from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.sdk import load_agent
-from pz_agents.settings import resolve
+from pz_agents.settings import presets, resolve
 from pz_agents.settings.earlier_runs import read_settings
+from pz_agents.settings.rules import policy
 from pz_agents.training import run
-from pz_agents.training.configure import presets
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings
 from pz_agents.training.run import settings_of
@@ -28,7 +28,9 @@ from pz_envs.errors import ConfigError
 from pz_envs.scienceworld.tasks import episodes
 
 LINE = "pz/NumberLine-v0"
+KEPT = ("quick", "smoke", "debug", "cpu", "exploring", "paper", "tasks", "gpu-lora", "8x80gb-7b")
 RUN = Path("new")
+GRPO = f"--env {LINE} --algorithm grpo"
 CONFIG = RUN / "checkpoints" / "step_000001" / "config.json"
 
 pytestmark = pytest.mark.usefixtures("no_plots")
@@ -42,16 +44,24 @@ def _in_folder(tmp_path, monkeypatch):
 @pytest.fixture
 def retune(monkeypatch):
     """Return a function that lowers every rate, weight and other float of every preset."""
-    table = copy.deepcopy(presets._table())
-    for path, value in list(flatten_settings(table)):
-        if isinstance(value, float):
-            table = replace_value(table, path, 0.9 * value)
-    for name, group in table.items():
-        rate = {"learning_rate": 0.0123} if name in ("planner", "priorzero-planner", "drrn") else {}
-        group["foundation"] = group.get("foundation", {}) | rate
-    for name in ("graph", "learn"):  # they have no rate
-        table[name]["foundation"]["seed"] = 7
-    return lambda: monkeypatch.setattr(presets, "_table", lambda: table)
+    read = presets._read
+
+    def read_retuned(file):
+        values = read(file)
+        for path, value in list(flatten_settings(values)):
+            if isinstance(value, float):
+                values = replace_value(values, path, 0.9 * value)
+        if file.stem == "base" and file.parent.name in ("planner", "priorzero-planner", "drrn"):
+            values["learning_rate"] = 0.0123
+        if file.stem == "base" and file.parent.name in ("graph", "learn"):  # they have no rate
+            values["seed"] = 7
+        return values
+
+    def retune():
+        monkeypatch.setattr(presets, "_read", read_retuned)
+        monkeypatch.setattr(policy, "reinforcement_rate", lambda *_, **__: 1.8e-4)
+
+    return retune
 
 
 def store(settings, run=RUN, *, has_origins=True):
@@ -66,7 +76,7 @@ def store(settings, run=RUN, *, has_origins=True):
 
 
 def resume(command):
-    settings = build(f"--env {LINE} {command}")
+    settings = build(f"{GRPO} {command}")
     check_stored(CONFIG, settings, RUN)
     return settings
 
@@ -74,9 +84,9 @@ def resume(command):
 @pytest.mark.parametrize("has_origins", [True, False])
 @pytest.mark.parametrize("algorithm", ["grpo", *TRAINER_PLACES])
 def test_a_run_of_any_preset_keeps_its_values_when_all_rates_change(algorithm, has_origins, retune):
-    names = [name for layer in presets.layers(algorithm).values() for name in layer]
-    start = {"env": LINE} | ({"algorithm": algorithm} if algorithm in TRAINER_PLACES else {})
-    commands = [start, *(start | {"preset": name} for name in names if name != "hand-rule")]
+    names = presets.list_names(algorithm)
+    start = {"env": LINE, "algorithm": algorithm}
+    commands = [start, *(start | {"preset": name} for name in names if name in KEPT)]
     for command in commands:
         command |= {"model": "mini"} if command.get("preset") == "paper" else {}
     began = [settings_of(command) for command in commands]
@@ -125,11 +135,14 @@ def test_each_trainer_trains_on_with_its_own_rates(algorithm, retune, caplog):
         ("--set warmup_updates=3", "--set warmup_updates=4", "`warmup_updates` was 3"),
         ("", "--set options.surrogate=reinforce", "`options.surrogate` was"),
         ("", "--set env_kwargs.max_position=9", "`env_kwargs.max_position` was None"),
-        ("", "--model mini", "`model` was 'tiny'"),
-        ("", "--preset gpu-lora", "`learning_rate` was 0.00015"),
+        ("", "--model tiny", "`model` was 'mini'"),
+        ("", "--preset gpu-lora", "`learning_rate` was 0.0002"),
         ("--algorithm dapo", "", "`algorithm` was 'dapo'"),
-        ("--algorithm unizero", "--algorithm unizero --preset standard", "`branching` was 6"),
-        ("--algorithm unizero --steps 2", "--algorithm unizero", "`branching` was 20"),
+        (
+            "--algorithm unizero",
+            "--algorithm unizero --set variant=plain",
+            "`variant` was 'new-tasks'",
+        ),
         (
             "--algorithm unizero",
             "--algorithm unizero --set learner.td_steps=7",
@@ -138,7 +151,7 @@ def test_each_trainer_trains_on_with_its_own_rates(algorithm, retune, caplog):
     ],
 )
 def test_a_changed_command_is_refused_by_its_change(then, now, named, has_origins, retune):
-    store(build(f"--env {LINE} {then}"), has_origins=has_origins)
+    store(build(f"{GRPO} {then}"), has_origins=has_origins)
     retune()
     with pytest.raises(ConfigError, match=named):
         resume(now)
@@ -152,7 +165,7 @@ def test_a_changed_command_is_refused_by_its_change(then, now, named, has_origin
     ],
 )
 def test_dropped_flag_is_refused_only_where_origins_are_known(then, now, name):
-    began = build(f"--env {LINE} {then}")
+    began = build(f"{GRPO} {then}")
     store(began)
     with pytest.raises(ConfigError, match=f"`{name}` was 2"):
         resume(now)
@@ -161,14 +174,14 @@ def test_dropped_flag_is_refused_only_where_origins_are_known(then, now, name):
 
 
 def test_a_setting_that_is_left_out_later_is_refused_also_after_a_resume_by_the_folder():
-    store(build(f"--env {LINE} --set group_size=3"))
+    store(build(f"{GRPO} --set group_size=3"))
     store(build("--out new --steps 300"))
     with pytest.raises(ConfigError, match="`group_size` was 3"):
         resume("")
 
 
 def test_a_resume_by_the_folder_does_not_make_the_presets_values_the_users(retune):
-    store(build(f"--env {LINE} --algorithm unizero --preset exploring"))
+    store(build(f"{GRPO} --algorithm unizero --preset exploring"))
     store(build("--out new --steps 300"))
     retune()
     resumed = resume("--algorithm unizero --preset exploring")
@@ -178,45 +191,44 @@ def test_a_resume_by_the_folder_does_not_make_the_presets_values_the_users(retun
 
 
 def test_more_steps_keep_the_sizes_of_a_plain_run_and_a_free_setting_may_be_left_out(caplog):
-    began = build(f"--env {LINE} --algorithm priorzero --set threads=2")
+    began = build(f"{GRPO} --algorithm priorzero --preset cpu --set threads=2")
     store(began)
-    resumed = resume("--algorithm priorzero --steps 24")
+    resumed = resume("--algorithm priorzero --preset cpu --steps 24")
     assert resumed.identity() == began.identity() | {"steps": 24}
     assert (resumed.preset, resumed.eval_episodes, resumed.threads) == ("cpu", 2, 1)
-    assert "`branching` 6 (20)" in caplog.text
 
 
 @pytest.mark.parametrize("has_origins", [True, False])
 def test_a_run_may_go_on_with_other_hardware_and_evaluations(has_origins, caplog):
     store(
-        build(f"--env {LINE} --preset 8x40gb-7b,debug --set eval_episodes=9"),
+        build(f"{GRPO} --preset 8x40gb-7b,debug --set eval_episodes=9"),
         has_origins=has_origins,
     )
     resumed = resume("--preset 8x80gb-7b,debug")
     assert (resumed.offload, resumed.engine_memory, resumed.eval_episodes) == (False, 0.7, 2)
-    assert resume("--preset 8x40gb-7b,debug --set colocate_all=false").engines == 4
+    assert resume("--preset 8x40gb-7b-split,debug").engines == 4
     assert not caplog.text
 
 
 def test_a_run_of_a_few_steps_goes_on_to_its_presets_steps():
-    store(build(f"--env {LINE} --steps 2"))
-    assert resume("").steps == 200
+    store(build(f"{GRPO} --steps 2"))
+    assert resume("").steps == 80
 
 
 def test_a_run_that_begins_anew_takes_todays_values(retune):
-    store(build(f"--env {LINE}"))
+    store(build(f"{GRPO}"))
     retune()
-    assert build(f"--env {LINE} --resume never").learning_rate == pytest.approx(1.35e-4)
-    assert build(f"--env {LINE} --set seed=1").learning_rate == pytest.approx(1.35e-4)
-    elsewhere = build(f"--env {LINE} --out other --resume {CONFIG.parent}")
-    assert elsewhere.learning_rate == 1.5e-4
+    assert build(f"{GRPO} --resume never").learning_rate == pytest.approx(1.8e-4)
+    assert build(f"{GRPO} --set seed=1").learning_rate == pytest.approx(1.8e-4)
+    elsewhere = build(f"{GRPO} --out other --resume {CONFIG.parent}")
+    assert elsewhere.learning_rate == 2e-4
 
 
 def test_settings_that_a_script_constructs_keep_the_stored_values_too(retune):
     kind = load_trainer("unizero").Settings
-    store(kind(env=LINE, preset="quick"))
+    store(written_out(kind, env=LINE, preset="quick"))
     retune()
-    today = kind(env=LINE, preset="quick")
+    today = written_out(kind, env=LINE, preset="quick")
     assert keep_stored_values(today, RUN, "auto").learner.learning_rate == 1e-3
     changed = today.model_copy(update={"temperature": 0.75})
     with pytest.raises(ConfigError, match="`temperature` was"):
@@ -225,7 +237,7 @@ def test_settings_that_a_script_constructs_keep_the_stored_values_too(retune):
 
 @pytest.mark.parametrize("text", ["", "[]", '{"origins": 3}', '{"origins": {"seed": 1}}'])
 def test_a_run_does_without_damaged_origins(text):
-    store(began := build(f"--env {LINE}"))
+    store(began := build(f"{GRPO}"))
     (RUN / "origins.json").write_text(text)
     assert resume("") == began
     assert read_settings(RUN).learning_rate == began.learning_rate
@@ -320,7 +332,7 @@ def test_resumed_run_plays_all_of_scienceworld(tmp_path, monkeypatch, caplog, no
 
 def test_a_script_resumes_a_run_that_took_nothing_from_its_models_record(caplog):
     shutil.copytree(tiny_folder(), "start")
-    values = {"env": LINE, "model": "start", "steps": 2}
+    values = {"env": LINE, "model": "start", "steps": 2, "preset": "none"}
     began = run.settings_of(values)
     run.write_settings(Path("run"), began)
     play = {LINE: {"max_turns": 3, "env_kwargs": {"max_position": 9}}}

@@ -447,7 +447,9 @@ def test_old_verdict_opens_without_tasks_and_keeps_its_command_as_a_note(tmp_pat
     assert verdict.notes == ("It was still rising.", "Try: train --out RUN-2")
 
 
-@pytest.mark.parametrize("given", [{"preset": "auto"}, {"algorithm": "grpo", **LANGUAGE}])
+@pytest.mark.parametrize(
+    "given", [{"algorithm": "planner", "warm_start": "none"}, {"algorithm": "grpo", **LANGUAGE}]
+)
 def test_a_run_that_its_turn_limit_cuts_says_so(tmp_path, given):
     values = {"env": "pz/Sokoban-v0", "env_kwargs": {"size": 6, "boxes": 2}, "verdict_episodes": 8}
     settings = settings_of(values | SMALL | {"steps": 1, "max_turns": 1} | given)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
+from written_out import written_out
 
 from pz_agents.algorithms.targets import ReplyTarget
 from pz_agents.learner.command_imitation import Imitation, _improve
@@ -35,7 +36,7 @@ SEARCH = SearchOutput(PRIOR, np.array([5.0, 5.0]), np.array([0, 0.6]), PRIOR, 0)
 
 
 def settings(root=IMPROVE):
-    return LatentSettings(env="pz/NumberLine-v0", root=root, loop_penalty=2.0)
+    return written_out(LatentSettings, env="pz/NumberLine-v0", root=root, loop_penalty=2.0)
 
 
 def select(**changes):

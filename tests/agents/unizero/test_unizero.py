@@ -12,6 +12,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
+from written_out import written_out
 
 from pz_agents.acting.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.errors import AgentError
@@ -52,7 +53,7 @@ def settings(**changes):
         "eval_episodes": 2,
         "save_every": 1,
     }
-    return LatentSettings.model_validate(values | changes)
+    return written_out(LatentSettings, values | changes)
 
 
 LEARNING = {
@@ -334,10 +335,10 @@ def test_the_preset_cpu_is_the_default_and_other_sizes_name_it(algorithm):
 
 
 def test_presets_are_laid_under_what_is_given():
-    found = LatentSettings.model_validate(
-        {"preset": "quick", "env": "x", "network": {"layers": 1}, "steps": 3}
+    found = written_out(
+        LatentSettings, {"preset": "quick", "env": "x", "network": {"layers": 1}, "steps": 3}
     )
     assert (found.network.embed, found.network.layers, found.steps) == (96, 1, 3)
     with pytest.raises(ConfigError, match="quick"):
-        LatentSettings.model_validate({"preset": "quik", "env": "x"})
+        written_out(LatentSettings, {"preset": "quik", "env": "x"})
     json.dumps(found.model_dump(mode="json"))

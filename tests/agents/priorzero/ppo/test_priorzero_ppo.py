@@ -6,6 +6,7 @@ import json
 
 import numpy as np
 import pytest
+from written_out import written_out
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.config import parse_settings
@@ -34,14 +35,14 @@ LIST = ("go west", "take paper", "wait")
 
 
 def settings(**changes):
-    return PpoSettings.model_validate({"env": GAME, "preset": "debug"} | changes)
+    return written_out(PpoSettings, {"env": GAME, "preset": "debug"} | changes)
 
 
 # Settings.
 
 
 def test_the_defaults_are_those_of_open_reasoner_zero():
-    given = PpoSettings.model_validate({"env": GAME, "steps": 1, "preset": ""})
+    given = written_out(PpoSettings, {"env": GAME, "steps": 1, "preset": ""})
     found = given.training()
     assert (found.groups_per_step, found.group_size, found.max_new_tokens) == (128, 64, 8000)
     assert (found.learning_rate, found.warmup_updates, found.policy_update_steps) == (1e-6, 50, 1)
@@ -97,20 +98,20 @@ def test_what_a_run_has_written_is_read_again(changes):
 )
 def test_what_cannot_be_meant_is_refused(changes, told):
     with pytest.raises(ConfigError, match=told):
-        parse_settings(PpoSettings, {"env": GAME, "preset": "debug"} | changes, "--set")
+        written_out(PpoSettings, {"env": GAME, "preset": "debug"} | changes)
 
 
 @pytest.mark.parametrize("name", ["dr-grpo", "rloo", "gspo", "cispo", "opmd"])
 def test_any_algorithm_that_only_compares_replies_can_train_the_language_model(name):
     changes = {"env": GAME, "preset": "debug", "rl_algorithm": name}
-    settings = parse_settings(PpoSettings, changes, "--set")
+    settings = written_out(PpoSettings, changes)
     assert settings.training().algorithm == name
     assert settings.updates_per_rollout == settings.policy_update_steps
 
 
 def test_debug_mode_is_the_preset_where_none_is_named(monkeypatch):
     monkeypatch.setenv("DEBUG_MODE", "1")
-    given = PpoSettings.model_validate({"env": GAME})
+    given = written_out(PpoSettings, {"env": GAME})
     assert (given.groups_per_step, given.group_size) == (16, 2)
     assert (given.critic_update_steps, given.nodes) == (1, 1)
 

@@ -15,6 +15,7 @@ from safetensors.torch import load_file
 from stopping import stop_at
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
+from written_out import written_out
 
 from pz_agents.cli import app
 from pz_agents.errors import AgentError, FailureBudgetError
@@ -82,7 +83,7 @@ def settings(model, **changes):
     if changes.get("rl_algorithm") == "grpo":
         del values["critic_update_steps"], values["critic_learning_rate"]
         values["wm_llm_ratio"] = 0.7
-    return PpoSettings.model_validate(values | changes)
+    return written_out(PpoSettings, values | changes)
 
 
 def halves(folder):

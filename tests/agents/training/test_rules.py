@@ -1,6 +1,5 @@
-"""The preset `recommended`, and the commands that lead to it."""
+"""The default, and the commands that lead to it."""
 
-import copy
 import shlex
 
 import pytest
@@ -8,14 +7,9 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.learner.memory import Machine
-from pz_agents.methods import METHODS, has_prior, method_name
-from pz_agents.planner.checks import check_environment
 from pz_agents.settings import resolve
 from pz_agents.settings.report import explain_settings
-from pz_agents.training.configure import cases
-from pz_agents.training.configure.better_command import suggest_command
-from pz_agents.training.resuming import compare_values, write_settings
-from pz_agents.unizero.settings import LatentSettings
+from pz_agents.training.resuming import compare_values
 from pz_bench.cell import training_settings
 from pz_bench.matrix import Matrix, expand
 from pz_envs.errors import ConfigError
@@ -42,9 +36,9 @@ class Door(TextEnv):
 """
 
 
-def build(algorithm, env=LINE, folder=None, **given):
-    values = {"algorithm": algorithm, "env": env, "preset": "recommended", **given}
-    return resolve({k: v for k, v in values.items() if v is not None}, "test", folder=folder)
+def build(algorithm, env=LINE, **given):
+    values = {"algorithm": algorithm, "env": env, **given}
+    return resolve({k: v for k, v in values.items() if v is not None}, "test")
 
 
 def differences(first, second):
@@ -55,29 +49,6 @@ def differences(first, second):
 def door(tmp_path):
     (tmp_path / "door.py").write_text(GAME)
     return f"{tmp_path / 'door.py'}:Door"
-
-
-@pytest.fixture
-def table(monkeypatch):
-    values = copy.deepcopy(cases.read_table())
-    monkeypatch.setattr(cases, "read_table", lambda: values)
-    return values
-
-
-@pytest.mark.parametrize("env", [LINE, ZORK])
-@pytest.mark.parametrize("method", METHODS)
-def test_method_stays(method, env):
-    values = build(method, env).resolved()
-    assert method_name(values) == method
-    is_warm = env == LINE and method in ("unizero", "priorzero")
-    assert bool(values.get("warm_start")) == is_warm
-    assert has_prior(values) == (method.startswith("priorzero") and not is_warm)
-
-
-@pytest.mark.parametrize("method", SEVEN)
-def test_steps_change_only_the_length(method):
-    of_length = {"auto_chosen", "warm_start.steps", "stop_early"}
-    assert differences(build(method), build(method, steps=4)) - of_length == {"steps"}
 
 
 @pytest.mark.parametrize(
@@ -93,13 +64,6 @@ def test_steps_change_only_the_length(method):
 def test_start_follows_the_game(env, kwargs, model):
     assert build("grpo", env, env_kwargs=kwargs).model == model
     assert build("priorzero", env, env_kwargs=kwargs).language.model == model
-
-
-@pytest.mark.parametrize("method", ["grpo", "priorzero"])
-def test_given_tasks_are_not_narrowed(method):
-    assert build(method, COUNTDOWN).env_kwargs["max_number"] == 20
-    settings = build(method, COUNTDOWN, env_kwargs={"tries": 3})
-    assert (settings.env_kwargs, settings.max_turns) == ({"tries": 3}, 3)
 
 
 @pytest.mark.parametrize("method", ["unizero", "priorzero", "go-explore"])
@@ -155,7 +119,7 @@ def test_matrix_keeps_its_scienceworld_list(mode, draw):
         "algorithms": ["drrn"],
         "environments": ["pz/ScienceWorld-v0"],
         "env_kwargs": {"admissible_mode": mode} if mode else {},
-        "train": {"preset": "recommended", "steps": 1},
+        "train": {"steps": 1},
     }
     spec = expand(Matrix(name="m", rows=[row]))[0]
     kwargs = training_settings(spec).env_kwargs
@@ -219,19 +183,6 @@ def test_why_gives_reasons(tmp_path):
     assert "model = mini (preset recommended: the general bundled model)" in lines
 
 
-def test_settings_class_takes_the_preset():
-    assert LatentSettings(env=LINE, preset="recommended") == build("unizero")
-
-
-def test_stored_run_keeps_its_values(table, tmp_path):
-    began = build("unizero")
-    write_settings(tmp_path, began)
-    table["new_tasks"]["unizero"] |= {"max_updates": 99, "env_kwargs": {"max_position": 9}}
-    assert build("unizero").max_updates == 99
-    assert not differences(began, build("unizero", folder=tmp_path))
-    assert not differences(began, LatentSettings(**began.resolved()))
-
-
 def cell_of(algorithm, env, model):
     row = {"algorithms": [algorithm], "environments": [env], "models": [model]}
     matrix = Matrix(name="test", seeds=[0], rows=[row | {"presets": "recommended"}])
@@ -253,68 +204,12 @@ def test_cell_keeps_the_sizes_of_the_planning_machine(monkeypatch):
     assert (settings.language_learner.lora_rank, settings.learner_ranks) == (0, 8)
 
 
-@pytest.mark.parametrize("flags", [*SEVEN, "grpo --model mini", "priorzero --steps 4"])
-def test_poor_defaults_print_a_working_command(flags, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    typed = f"train --algorithm {flags} --env {LINE} --set max_turns=7 --max-usd 2 --why"
-    first = CliRunner().invoke(app, typed.split()).stderr.splitlines()[0]
-    words = shlex.split(first.partition("Better: pz-agents ")[2])
-    assert {*flags.split(), "--max-usd"} <= set(words)
-    better = CliRunner().invoke(app, [*words, "--why"])
-    assert "max_turns = 7 (given)" in better.stdout
-    assert "(preset recommended: " in better.stdout
-    assert "Better" not in better.stderr
-
-
-def test_refused_run_gets_no_command_of_its_method():
-    result = CliRunner().invoke(app, f"train --algorithm unizero --env {COUNTDOWN} --why".split())
-    assert result.exit_code == 0
-    assert "Better" not in result.stderr
-
-
-@pytest.mark.parametrize(("method", "preset"), [("grpo", "smoke"), ("priorzero", "adventure")])
-def test_trials_and_named_sizes_get_no_command(method, preset):
-    assert not suggest_command(build(method, preset=preset))
-
-
-@pytest.mark.parametrize(
-    "given",
-    [
-        {"overlap": True},
-        {"root": {"mode": "mix"}},
-        {"exploring": {"bonus": 1}},
-        {"start_from": "run"},
-    ],
-)
-def test_conflicting_settings_get_no_command(given):
-    assert not suggest_command(build("priorzero", preset=None, **given))
-
-
 def follow(advice):
     """Return what `--why` prints for the command that ends a piece of advice."""
     words = shlex.split(advice.rpartition("pz-agents ")[2])
     result = CliRunner().invoke(app, [*words, "--why"])
     assert result.exit_code == 0, result.exception
     return result.stdout
-
-
-def test_advice_names_a_model_for_free_text(door):
-    given = {"preset": None, "env_kwargs": {"lists": False}}
-    unizero = build("unizero", env_kwargs={"admissible_commands": False})
-    with pytest.raises(ConfigError) as planner:
-        check_environment(door, build("planner", door, **given))
-    refusals = unizero.explain_refusal(), str(planner.value)
-    for advice in refusals:
-        assert ": pz-agents train" in advice
-        assert "model = smollm2 (given)" in follow(advice)
-
-
-def test_refusal_keeps_what_was_given(door):
-    given = {"agent": "react", "reward_function": "math:sqrt", "env_kwargs": {"lists": False}}
-    with pytest.raises(ConfigError, match="--agent react --set reward_function=math:sqrt"):
-        build("grpo", door, **given)
-    refusal = build("unizero", COUNTDOWN, env_kwargs={"numbers": 4}).explain_refusal()
-    assert "env_kwargs.numbers = 4 (given)" in follow(refusal)
 
 
 def test_named_specialist_adds_its_recorded_arguments():

@@ -1,0 +1,136 @@
+"""One pass resolves the settings: the name decides the method, and no rule asks who set a value."""
+
+import json
+import random
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from pz_agents.config import merge_settings, set_nested
+from pz_agents.config.origins import flatten_settings
+from pz_agents.settings import resolve
+from pz_bench.cell import training_settings
+from pz_bench.matrix import expand, load_matrix
+from pz_envs.errors import ConfigError
+
+LINE, SUMS, ZORK = "pz/NumberLine-v0", "pz/Countdown-v0", "pz/Zork1-v0"
+CRATES, HOUSE, QWEN = "pz_bench.word_games:Crates", "pz/ALFWorld-v0", "Qwen/Qwen2.5-7B-Instruct"
+ALGORITHMS = ("grpo", "raft", "r3l", "ppo", "sft", "priorzero", "priorzero-ppo", "planner")
+PROTOCOLS = json.loads(Path(__file__).with_name("protocols.json").read_text())
+
+
+def flatten(settings):
+    return {".".join(path): value for path, value in flatten_settings(settings.resolved())}
+
+
+def list_runs():
+    for env in (LINE, SUMS, ZORK, CRATES):
+        for algorithm in (*ALGORITHMS, "unizero", "go-explore", "drrn"):
+            yield {"algorithm": algorithm, "env": env}
+    for algorithm in ALGORITHMS:
+        for env, gpus in ((HOUSE, "cpu"), (SUMS, "1x24"), (ZORK, "8x80")):
+            yield {"algorithm": algorithm, "env": env, "model": QWEN, "preset_gpus": gpus}
+
+
+@pytest.mark.parametrize("given", list_runs(), ids=lambda given: " ".join(given.values()))
+def test_typing_a_chosen_value_moves_no_other_setting(given):
+    settings = resolve(given)
+    values = flatten(settings)
+    chosen = [name for name in values if settings.origin_of(*name.split(".")).kind == "rule"]
+    others = random.Random(str(given)).sample(sorted(values.keys() - {*chosen}), 6)
+    for name in (*chosen, *others):
+        typed = {}
+        set_nested(typed, name, values[name])
+        assert flatten(resolve(merge_settings(given, typed))) == values, name
+
+
+def check_recorded(protocol, runs):
+    recorded = dict(PROTOCOLS[protocol])
+    shared = recorded.pop("all")
+    assert runs.keys() == recorded.keys()
+    for name, values in runs.items():
+        expected = {key: old for key, old in (shared | recorded[name]).items() if key in values}
+        assert {key: values[key] for key in expected} == expected, name
+
+
+@pytest.mark.parametrize("matrix", ["r3l", "alfworld-rl", "webshop-rl"])
+def test_protocol_gets_nothing_from_the_default(matrix):
+    runs, counts = {}, Counter()
+    for cell in expand(load_matrix(matrix)):
+        if cell.trains and cell.seed == 0:
+            counts[name := f"{cell.env} {cell.model}"] += 1
+            runs[f"{name} #{counts[name]}"] = flatten(training_settings(cell))
+    check_recorded(matrix, runs)
+
+
+@pytest.mark.parametrize("matrix", ["alfworld-react", "alfworld-verl-agent", "tales"])
+def test_prompted_protocol_trains_nothing(matrix):
+    assert not any(row.train for row in load_matrix(matrix).rows)
+
+
+def test_paper_gets_nothing_from_the_default():
+    given = {"algorithm": "priorzero", "model": "Qwen/Qwen2.5-3B-Instruct"}
+    names = [name.split() for name in PROTOCOLS["paper"] if name != "all"]
+    runs = {f"{p} {env}": flatten(resolve(given | {"preset": p, "env": env})) for p, env in names}
+    check_recorded("paper", runs)
+
+
+@pytest.mark.parametrize(
+    ("given", "algorithm"),
+    [
+        ({"env": LINE}, "planner"),
+        ({"env": ZORK}, "priorzero"),
+        ({"env": SUMS}, "grpo"),
+        ({"env": LINE, "model": "mini"}, "grpo"),
+        ({"preset": "tiny-countdown"}, "grpo"),
+    ],
+)
+def test_missing_algorithm_is_the_best_for_the_game(given, algorithm):
+    assert resolve(given).algorithm == algorithm
+
+
+@pytest.mark.parametrize(
+    ("env", "variant", "model"),
+    [
+        (ZORK, "adventure", "mini-prior"),
+        (SUMS, "improve", "mini-countdown"),
+        (LINE, "text", "mini"),
+    ],
+)
+def test_priorzero_always_has_a_language_model(env, variant, model):
+    settings = resolve({"algorithm": "priorzero", "env": env})
+    assert (settings.variant, settings.language.model, settings.warm_start) == (
+        variant,
+        model,
+        None,
+    )
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ({"algorithm": "priorzero", "warm_start": {}}, "planner"),
+        ({"algorithm": "priorzero", "language": "none"}, "planner"),
+        ({"algorithm": "priorzero", "search": "model"}, "planner"),
+        ({"algorithm": "unizero", "model": "mini"}, "take priorzero"),
+        ({"algorithm": "priorzero", "replay_ratio": 1}, "variant=text has no such setting"),
+        ({"algorithm": "unizero", "variant": "improve"}, "no variant `improve`"),
+        ({"algorithm": "grpo", "preset": "auto"}, "No preset `auto`"),
+    ],
+)
+def test_setting_of_another_method_is_refused(given, said):
+    with pytest.raises(ConfigError, match=said):
+        resolve({"env": LINE, **given})
+
+
+@pytest.mark.parametrize("given", [{"algorithm": name} for name in ALGORITHMS] + [{"model": QWEN}])
+def test_steps_change_only_the_length(given):
+    usual, short = (flatten(resolve({"env": LINE, **given, **more})) for more in ({}, {"steps": 7}))
+    changed = {name for name in usual if usual[name] != short[name]}
+    assert changed <= {"steps", "warm_start.steps", "stop_early"}
+
+
+@pytest.mark.parametrize("env", [SUMS, "pz/ScienceWorld-v0"])
+def test_gpus_leave_the_games_rules_alone(env):
+    assert resolve({"env": env, "model": QWEN, "preset_gpus": "8x80"}).env_kwargs == {}
