@@ -100,6 +100,10 @@ class Draft:
             value = dict(value).get(name, default)
         return None if value == "none" and not isinstance(default, str) else value
 
+    def is_open(self, *keys: str) -> bool:
+        """Return whether one of ``keys`` can still be filled. A rule asks only to skip a probe."""
+        return any(self._is_missing(tuple(key.split("."))) for key in keys)
+
     def with_values(self, *values: Mapping[str, Any]) -> Draft:
         """Return a copy in which ``values`` are filled in, to try them."""
         trial = copy.copy(self)

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from pz_agents.config.origins import ABSENT, DEFAULT, MACHINE
+from pz_agents.config.origins import ABSENT, DEFAULT, MACHINE, Source
 from pz_agents.errors import WrongModelError
 from pz_agents.models import model_folder
 from pz_agents.models.size import count_parameters
@@ -34,7 +34,9 @@ _MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
 def choose_layout(run: Draft) -> dict[str, Any]:
     """Return the first layout that fits best and agrees with the run's settings; empty if none."""
     fitting = []
-    for layout in _list_layouts(run.validate()):
+    unplaced = run.with_values()  # these two are valid only with a layout's engines
+    unplaced.set(Source(DEFAULT, {"colocate_all": False, "vllm_required": False}))
+    for layout in _list_layouts(unplaced.validate()):
         trial = run.with_values(layout)
         usual = {name: field.default for name, field in run.kind.model_fields.items()}
         if any(trial.peek(name) != (usual | layout).get(name) for name in _PLACEMENT):

@@ -59,7 +59,7 @@ _MAX_CELLS = 100_000
 """The most cells of one matrix, counted before `exclude` takes any away."""
 
 _LIMITS = ("episodes", *(name for name in CellSettings.model_fields if name.startswith("max_")))
-_PROBING_RULES = ("this_machine", "reply_format", "run_size", "learning_rate")
+_PROBING_RULES = ("this_machine", "reply_format", "reply_limit", "run_size", "learning_rate")
 _TAKEN_FROM_RUNS = frozenset({"seeds", "env_kwargs"})
 
 

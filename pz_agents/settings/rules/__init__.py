@@ -22,6 +22,7 @@ _POLICY = (
     policy.tuned_start,
     policy.play_record,
     policy.reply_format,
+    policy.reply_limit,
     policy.exploration,
     policy.run_size,
     gpus.fit_memory,

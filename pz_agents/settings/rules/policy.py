@@ -12,6 +12,7 @@ from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models._recipes import FRESH, is_fresh
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.size import LARGE_MODEL, SMALL_MODEL, imitation_rate, reinforcement_rate
+from pz_agents.policy_records.play import read_play_record
 from pz_agents.prompting.conversation import NATIVE, find_template, write_reply
 from pz_agents.settings.draft import Choice, Draft
 from pz_agents.settings.games import (
@@ -35,7 +36,7 @@ from pz_agents.settings.rules.gpus import ADAPTER_RANK, find_machine, follows_re
 from pz_agents.settings.rules.tasks import RECORDED, ROUTE_MODELS, read_record
 
 _NOT_FRESH = (
-    *("backend", "learner_ranks", "offload", "lora_rank", "trained_layers", "template"),
+    *("backend", "learner_ranks", "offload", "lora_rank", "trained_layers"),
     *("correction", "kl_reward", "reward_function", "reward_model"),
 )
 """A run that changes one of these keeps the bundled model, unless it names the fresh one."""
@@ -95,6 +96,7 @@ def bundled_policy(run: Draft) -> Iterator[Choice]:
 
 def _suits_fresh_model(run: Draft) -> bool:
     is_usual = all(run.peek(name) == run.kind.model_fields[name].default for name in _NOT_FRESH)
+    is_usual &= run.peek("template") in (None, read_play_record(FRESH).template)
     is_free_to_choose = run.with_values({"choose": True}).peek("choose") in (True, "true", "whole")
     has_rewards = learns_from_rewards(run["algorithm"])
     return is_usual and is_free_to_choose and has_rewards and _is_plain_rl(run)
@@ -182,17 +184,25 @@ def _read_play(run: Draft) -> dict[str, Any]:
 
 
 def reply_format(run: Draft) -> Iterator[Choice]:
-    """The model and the game decide whether commands are chosen, the prompt, and a reply's size."""
+    """The model and the game decide whether commands are chosen, and the prompt."""
     if _find_tuning(run):
         return
-    model, probes = look_at_model(run["model"]), _probe_games(run)
+    model = look_at_model(run["model"])
     is_chat = model.template.by_family
-    if any(any(probe.lists) for probe in probes) and not _writes_commands(run):
+    if run.is_open("choose") and not _writes_commands(run):
         template = run.peek("template") or ("brief" if is_chat else model.template.name)
-        way = _choose_way(_measure_lists(run, template), has_engines=bool(run.peek("engines")))
-        yield Choice("the model's size and the game's lists of commands", {"choose": way})
+        if lists := _measure_lists(run, template):
+            way = _choose_way(lists, has_engines=bool(run.peek("engines")))
+            yield Choice("the model's size and the game's lists of commands", {"choose": way})
     if is_chat:
         yield Choice("whether a chat model chooses from a list", {"template": _find_template(run)})
+
+
+def reply_limit(run: Draft) -> Iterator[Choice]:
+    """A reply gets the tokens that this model needs for a command or an answer."""
+    if _find_tuning(run) or not run.is_open("max_new_tokens"):
+        return
+    model, probes = look_at_model(run["model"]), _probe_games(run)
     template = find_template(run["template"] or model.template.name)
     is_answer = any(p.tag == "answer" for p in probes) and not lists_commands(list_games(run)[:1])
     has_gpu = find_machine(run).gpus > 0
@@ -278,13 +288,17 @@ def exploration(run: Draft) -> Iterator[Choice]:
     chooses = run["choose"] in (True, "true", "whole") and run["agent"] == "zeroshot"
     if not (chooses and learns_from_rewards(algorithm) and suits_native(model)):
         return
-    if not _writes_commands(run) and all(any(probe.lists) for probe in _probe_games(run)):
+    if lists_commands(games) and not _writes_commands(run):
         yield read_case("small_chat_model")
 
 
 def run_size(run: Draft) -> Iterator[Choice]:
     """The cost of an episode on this machine decides the batch and the steps."""
     if imitates(run["algorithm"]) or _find_tuning(run):
+        return
+    updates = max(_read_algorithm(run).get("warmup_updates", 0), _WARMUP_UPDATES)
+    yield Choice("AdamW's first updates are large", {"warmup_updates": updates})
+    if not run.is_open("steps", "group_size", "groups_per_step"):
         return
     turns = run["max_turns"] if list_games(run) else 1
     turns = min(turns, 2 * max(probe.random_turns or turns for probe in _probe_games(run)))
@@ -300,8 +314,6 @@ def run_size(run: Draft) -> Iterator[Choice]:
         yield Choice("a critic needs no other attempt", {"group_size": 1})
     yield Choice(reason, {"group_size": 8 if episodes >= 32 else 4, "steps": steps})
     yield Choice(reason, {"groups_per_step": max(episodes // run["group_size"], 1)})
-    updates = max(_read_algorithm(run).get("warmup_updates", 0), _WARMUP_UPDATES)
-    yield Choice("AdamW's first updates are large", {"warmup_updates": updates})
 
 
 def learning_rate(run: Draft) -> Iterator[Choice]:

@@ -90,6 +90,8 @@ def paper_turns(run: Draft) -> Iterator[Choice]:
 def turn_limit(run: Draft) -> Iterator[Choice]:
     """The model's record or the game says how long an episode is; else a few episodes show it."""
     games = list_games(run)
+    if not (run.is_open("max_turns") or games[1:]):
+        return
     if not games or (choice := _choose_limit(run, games)) is None:
         return
     yield choice
