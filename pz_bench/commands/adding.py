@@ -120,7 +120,7 @@ def choose_row(
     patterns = envs if headings.issuperset(envs) else _split_names(envs)
     selected = published_table.select_columns(columns, patterns, agent)
     lacks = {column.heading: _find_lack(column) for column in selected}
-    lines = list(describe_lacks(lacks, is_published=True))
+    lines = list(describe_lacks(lacks, is_published=True)) if any(lacks.values()) else []
     warn(lines)
     if all(lacks.values()):
         raise DataError("no selected column can be measured here as published")
@@ -160,7 +160,7 @@ def choose_row(
     if any(cell.row_label == name for cell in suite.cells):
         raise ConfigError(f"the table has a row `{name}` already; name yours with --label")
     specs = list_specs(aside or name)
-    return NewRow(name, select(chosen, name), specs, lines if any(lacks.values()) else (), aside)
+    return NewRow(name, select(chosen, name), specs, lines, aside)
 
 
 def find_prompting(table: str, model: str | None) -> dict[str, dict[str, Any]]:

@@ -46,6 +46,7 @@ def listed(suite="adhoc"):
     return sorted((cell.spec.player, cell.spec.env, cell.spec.episodes) for cell in cells)
 
 
+@pytest.mark.slow
 def test_new_row_takes_the_episodes_of_each_column_unless_given():
     assert bench(f"run -a random -e {LINE} -n 7") == 0
     assert bench(f"run -a expert -e {LINE},{POINTS}") == 0
@@ -60,6 +61,7 @@ def test_row_added_to_a_matrix_takes_the_tables_episodes():
     assert listed("m") == [("expert", LINE, 7), ("random", LINE, 7)]
 
 
+@pytest.mark.slow
 def test_cell_that_cannot_start_adds_no_row_and_replaces_none(capsys):
     command = f"run -a ./mine.py -e {LINE} -n 2"
     assert bench(f"{command} --set agent_kwargs.repyl=-") == 1

@@ -20,7 +20,6 @@ from pz_agents.models.prices import Price
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
-from pz_bench.matrix import suites
 from pz_bench.runner import limits
 from pz_bench.runner.allowance import Allowance, read_allowance
 from pz_bench.runner.estimates import estimate
@@ -122,12 +121,13 @@ def test_suite_and_tables_are_written_under_the_suites_lock(monkeypatch):
     def look(*args):
         held.append(is_taken(RUNS / SHARED / "adhoc.json.lock"))
 
-    monkeypatch.setattr(suites, "find_suite", look)
+    write_suite = store.write_suite
+    monkeypatch.setattr(store, "write_suite", lambda *args: look() or write_suite(*args))
     monkeypatch.setattr("pz_bench.report.write", lambda *args: look() or [])
     monkeypatch.setattr("pz_bench.report.list_missing_letters", lambda board: [])
     monkeypatch.setattr(runner, "run_jobs", lambda *args, **kwargs: None)
     main(["run", "-a", "random", "-e", GAME, "--json"])
-    assert held == [False, True, True]  # the first only reads the table's episodes
+    assert held == [True, True]
 
 
 def test_allowance_follows_the_bills_of_its_own_matrix():
