@@ -97,7 +97,7 @@ def test_the_control_does_not_search_and_the_reference_searches_the_environment(
     ("values", "words"),
     [
         ({"env": "pz/Blackjack-v0", "search": "environment"}, "hidden cards"),
-        ({"env": "pz/Countdown-v0", "algorithm": "planner"}, "lists none.*--algorithm grpo"),
+        ({"env": "pz/Countdown-v0", "algorithm": "planner"}, "lists none.*can propose"),
     ],
 )
 def test_a_game_that_cannot_be_played_so_is_refused_before_the_run(values, words, tmp_path):

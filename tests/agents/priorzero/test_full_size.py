@@ -83,7 +83,7 @@ def test_orzs_settings_are_refused_with_ranks_that_fit():
 @pytest.mark.parametrize("overlap", [False, True])
 @pytest.mark.parametrize("run", [("priorzero", "paper"), ("priorzero-ppo", "none")])
 def test_the_preset_of_a_node_fits_both_algorithms(run, overlap):
-    settings = large(run[0], f"{run[1]},8x80gb-7b", overlap=overlap)
+    settings = large(run[0], f"{run[1]},8x80gb-7b{'-split' * overlap}", overlap=overlap)
     assert settings.colocate_all != overlap
     assert memory.plan_memory(settings, NODE).fits
 

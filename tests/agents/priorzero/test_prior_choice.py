@@ -11,6 +11,7 @@ from pz_agents.commands.train_options import choose_settings
 from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.rollout import Limits
 from pz_agents.training.run import settings_of, write_settings
+from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 
 pytestmark = pytest.mark.usefixtures("no_plots")
@@ -59,7 +60,7 @@ def test_the_shops_template_is_filled_in_only_when_that_is_asked_for(algorithm):
     def propose(**given):
         return language_of(**{"algorithm": algorithm, "env": SHOP, **given}).propose
 
-    assert propose() == propose(preset="exploring") == "auto"
+    assert (propose(), propose(preset="exploring")) == ("sample", "auto")
     assert propose(preset="grid") == propose(preset="smoke") == "blanks"
 
 
@@ -87,5 +88,6 @@ def test_a_prior_of_ones_own_in_a_game_whose_last_turn_has_no_list(tmp_path):
 def test_a_run_leaves_a_users_folder_of_replies_alone(tmp_path):
     (tmp_path / "replies").mkdir()
     (tmp_path / "replies" / "judge.txt").write_text("mine")
-    pz_agents.train(algorithm="go-explore", env=LINE, preset="smoke", out=tmp_path)
+    with pytest.raises(ConfigError, match="does not overwrite"):
+        pz_agents.train(algorithm="go-explore", env=LINE, preset="smoke", out=tmp_path)
     assert (tmp_path / "replies" / "judge.txt").read_text() == "mine"

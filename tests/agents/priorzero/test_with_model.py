@@ -145,7 +145,7 @@ def test_planner_teaches_a_hub_model(given, is_taught):
 @pytest.mark.parametrize(
     ("given", "cause"),
     [
-        ({"language": {"kind": "learned"}}, "takes no `warm_start`"),
+        ({"language": {"kind": "learned"}}, "needs warm_start=none"),
         ({"envs": ["pz/NumberLine-v0"]}, "one game"),
         ({"warm_start": "none"}, "need both"),
         ({"colocate_all": True}, "engines is 0"),

@@ -64,7 +64,7 @@ def test_the_weight_with_the_best_returns_is_found(best):
 
 @pytest.mark.parametrize(
     "given",
-    [{"updates": 2}, {"preset": "reader", "max_updates": 3}],
+    [{"updates": 2, "language": {"kind": "own"}}, {"preset": "reader", "max_updates": 3}],
     ids=["text", "reader"],
 )
 def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
