@@ -61,7 +61,8 @@ def test_the_shops_template_is_filled_in_only_when_that_is_asked_for(algorithm):
         return language_of(**{"algorithm": algorithm, "env": SHOP, **given}).propose
 
     assert (propose(), propose(preset="exploring")) == ("sample", "auto")
-    assert propose(preset="grid") == propose(preset="smoke") == "blanks"
+    assert propose(preset="grid") == propose(preset="smoke") == "sample"
+    assert propose(language={"propose": "blanks"}) == "blanks"
 
 
 def test_a_run_that_goes_on_by_its_folder_keeps_how_its_prior_is_asked(tmp_path):
