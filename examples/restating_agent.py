@@ -52,7 +52,7 @@ class Restating:
         self.restate = cache(self.find_nearest)
         model = None if encoder == "spelling" else pipeline("feature-extraction", encoder)
         self.embed = partial(embed, model)
-        with make_env("pz/ALFWorld-v0", split="train") as env:
+        with make_env("pz/ALFWorld-v0") as env:
             self.known = sorted({env.reset(seed=seed)[1]["instruction"] for seed in range(games)})
         sentences = [split_words(text) for text in self.known]
         vocabulary = sorted(set().union(*sentences))

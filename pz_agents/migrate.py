@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from pz_agents.errors import Failure
+from pz_envs.migrate import upgrade_game_arguments
 
 _DELETED_SETTINGS: Mapping[str, tuple[str, ...]] = {
     "": ("auto_chosen", "replay_keeps_group_size", "inherit_heads", "drop_needless_penalty"),
@@ -141,6 +142,7 @@ def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str,
     algorithm = values.get("algorithm")
     _merge_schedule(values)
     _merge_sections(values)
+    _keep_games(values)
     if algorithm == "priorzero-ppo":
         _rename_ppo_settings(values)
     if isinstance(values.get("options"), dict):
@@ -192,6 +194,40 @@ def upgrade_origins(saved: Mapping[str, str]) -> dict[str, str]:
     if saved.get("preset") != "user":
         chosen += ("preset cpu",)
     return {name: "rule" if text.startswith(chosen) else text for name, text in saved.items()}
+
+
+def upgrade_household_source(
+    values: dict[str, Any], version: int | None, is_generated: Callable[[], bool]
+) -> dict[str, Any]:
+    """Return a run's settings with the source of its households, if these were generated.
+
+    Up to format 12 they were, on a machine without ALFWorld's games.
+
+    Args:
+        values: what ``upgrade_settings`` has returned.
+        version: the format of the run.
+        is_generated: returns whether the run has recorded only such tasks.
+    """
+    if (version or 0) < 13 and values.get("env") == "pz/ALFWorld-v0" and is_generated():
+        return values | {"env_kwargs": {"source": "generated", **values.get("env_kwargs", {})}}
+    return values
+
+
+def upgrade_play_record(saved: Mapping[str, Any], version: int | None) -> dict[str, Any]:
+    """Return the values of a ``pz_play.json``."""
+    environments = saved.get("environments")
+    if (version or 0) >= 13 or not isinstance(environments, dict):
+        return dict(saved)
+    upgraded = {env: upgrade_game(play, env) for env, play in environments.items()}
+    return {**saved, "environments": upgraded}
+
+
+def upgrade_game(values: Any, env: object) -> Any:
+    """Return values of up to format 12 whose ``env_kwargs`` have the defaults that ``env`` had."""
+    if not isinstance(values, Mapping) or not isinstance(values.get("env_kwargs", {}), Mapping):
+        return values  # validation names what is wrong
+    arguments = upgrade_game_arguments(str(env), values.get("env_kwargs", {}))
+    return {**values, "env_kwargs": arguments} if arguments else values
 
 
 def upgrade_module_name(module: str) -> str:
@@ -295,6 +331,19 @@ def _upgrade_object_names(value: Any) -> Any:
         module, colon, name = value.partition(":")
         return upgrade_module_name(module) + colon + name
     return value
+
+
+def _keep_games(values: dict[str, Any]) -> None:
+    """Write out the defaults of a run's games. An entry for its own `env` inherits them."""
+    env = values.get("env")
+    values |= upgrade_game(values, env)
+    if isinstance(values.get("envs"), list):
+        values["envs"] = [
+            upgrade_game(entry, entry.get("env"))
+            if isinstance(entry, dict) and entry.get("env") != env
+            else entry
+            for entry in values["envs"]
+        ]
 
 
 def _merge_schedule(values: dict[str, Any]) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 
 from pz_agents.config import parse_settings
 from pz_agents.migrate import upgrade_episode as add_failure
-from pz_agents.migrate import upgrade_settings
+from pz_agents.migrate import upgrade_game, upgrade_settings
 from pz_bench.cell import CellSpec
 from pz_bench.cell.changes import CHANGES, is_before
 from pz_bench.cell.contents import PZ_CODE, is_pz_code
@@ -63,14 +63,41 @@ def upgrade_cell(
         warnings = values.get("warnings", ())
         values["no_update"] = any(text.startswith("no update") for text in warnings)
     if train := values.get("identity", {}).get("spec", {}).get("train"):
-        values["upgraded_train"] = _upgrade_train(values["identity"]["spec"]["algorithm"], train)
+        values["upgraded_train"] = _upgrade_train(values["identity"]["spec"], train)
     if "evaluation" not in values:
         values["evaluation"] = _derive_evaluation(values["spec"])
     if defaults := _list_old_model_defaults(values["spec"], values.get("play") or {}):
         for name in ("spec", "given", "evaluation"):
             kwargs = defaults | (values[name].get("agent_kwargs") or {})
             values[name] = values[name] | {"agent_kwargs": kwargs}
-    return values
+    return values | _keep_tasks(values)
+
+
+def _keep_tasks(cell: Values) -> Values:
+    """Return the parts of a cell that name its tasks, with the defaults that its games had.
+
+    Without ALFWorld's files, generated households were played in their place.
+    """
+    env, hashes = cell["spec"]["env"], cell.get("identity", {}).get("data")
+    had_no_files = hashes is not None and all(name.startswith("train ") for name in hashes)
+    source = {"source": "generated"} if env == "pz/ALFWorld-v0" and had_no_files else {}
+    names = ("spec", "given", "evaluation")
+    parts = {name: _upgrade_games(cell[name], env) for name in names if cell.get(name)}
+    for part in parts.values() if source else ():
+        part["env_kwargs"] = source | part.get("env_kwargs", {})
+    return parts
+
+
+def _upgrade_games(spec: Values, env: str) -> Values:
+    """Return a cell's settings with the defaults that each of its games had."""
+    spec = dict(upgrade_game(spec, env))
+    if trained_on := spec.get("trained_on"):
+        env = trained_on.get("env", env)
+        spec["trained_on"] = upgrade_game(trained_on, env)
+    for name in ("train", "sft"):
+        if "env_kwargs" in (spec.get(name) or ()):
+            spec[name] = upgrade_game(spec[name], env)
+    return spec
 
 
 def _name_change(sentence: str) -> str:
@@ -118,13 +145,15 @@ def _had_debug_mode(spec: CellSpec, preset: str | None, release: str) -> bool:
     return preset == "debug"
 
 
-def _upgrade_train(algorithm: str, stored: Values) -> Values:
+def _upgrade_train(spec: Values, stored: Values) -> Values:
     """Return the training settings of an identity under today's names.
 
     Up to format 12 an identity left out each later setting that had its first default.
     """
+    algorithm = spec["algorithm"]
     train = upgrade_settings({**stored, "algorithm": algorithm}, 12)
     del train["algorithm"]
+    train = dict(upgrade_game(train, spec["env"]))
     if isinstance(train.get("tuning"), dict):
         train["tuning"].setdefault("drop_partial_credit", False)
     if algorithm in _R3L and train.get("max_turns") != 1:
@@ -180,7 +209,9 @@ def upgrade_suite(values: Values, format: int) -> Values:
     if format >= 13:
         return values
     cells = [{key: cell[key] for key in cell if key != "findings"} for cell in values["cells"]]
-    values = values | {"cells": cells}
+    cells = [cell | {"spec": _upgrade_games(cell["spec"], cell["spec"]["env"])} for cell in cells]
+    unselected = [_upgrade_games(spec, spec["env"]) for spec in values.get("unselected", ())]
+    values = values | {"cells": cells, "unselected": unselected}
     if values["title"] == "By hand":  # that of a suite without a matrix, up to 0.10.0
         values["title"] = ""
     if _is_grid_of_0_7(values):

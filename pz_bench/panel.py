@@ -17,8 +17,9 @@ from typing import Any
 
 from pz_agents.rollout.evaluate import list_held_out
 from pz_envs._editions import edition_of
+from pz_envs._fetching import missing_for
 from pz_envs._formats import FORMAT_KEY, check_format
-from pz_envs.catalog import make_env
+from pz_envs.catalog import find, make_env
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.webshop.sources import open_shop
 
@@ -78,6 +79,8 @@ def list_tasks(panel: Panel) -> Iterator[dict[str, Any]]:
 def _find_stand_in(panel: Panel) -> str | None:
     """Return a message if this machine would play other tasks than the panel lists."""
     for env_id in panel["environments"]:
+        if lack := missing_for(find(env_id), panel["env_kwargs"]):
+            return f"The panel `{panel.get('name')}` cannot be played here. {lack}"
         edition = edition_of(env_id, panel["env_kwargs"])
         # A panel that names its source lists that source's tasks, and its title says so.
         if edition and "source" not in panel["env_kwargs"]:

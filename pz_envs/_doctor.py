@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from importlib.metadata import version
 
 from pz_envs._editions import edition_of
-from pz_envs._fetching import comes_at_first_use
-from pz_envs.catalog import engine_module, families, missing, rows
+from pz_envs._fetching import comes_at_first_use, missing_for
+from pz_envs.catalog import engine_module, families, rows
 from pz_envs.datasets import all_datasets, data_root, download_root, find_file
 from pz_envs.errors import DataError, install_command
 from pz_envs.families import Family
@@ -99,7 +99,7 @@ def _judge_family(family: Family) -> Finding:
     It is ``ok`` if one id plays the benchmark itself, and ``missing`` if none can be played
     although the family's extra is installed.
     """
-    lacks = [(row, missing(row)) for row in family.rows]
+    lacks = [(row, missing_for(row)) for row in family.rows]
     editions = [edition_of(row.id) for row, lack in lacks if lack is None]
     stand_ins = [edition for edition in editions if edition is not None]
     coming = [row for row, lack in lacks if lack is not None and comes_at_first_use(row)]

@@ -58,14 +58,17 @@ def find_download(row: EnvRow, kwargs: Kwargs) -> Download | None:
     return choose({**row.kwargs, **row.eval_kwargs, **kwargs}) if choose else None
 
 
-def missing_for(row: EnvRow, kwargs: Kwargs) -> str | None:
-    """Return what ``missing`` does, also for the data that only these arguments need."""
-    download = find_download(row, kwargs)
-    if download is None or not download.is_required:
+def missing_for(row: EnvRow, kwargs: Kwargs | None = None) -> str | None:
+    """Return None when ``row`` can be played with these arguments, else what to install or get."""
+    download = find_download(row, kwargs or {})
+    if download is None or not has_engine(row):
         return missing(row)
-    if not has_engine(row) or download == find_download(row, {}):
+    if find_family(row.family).missing is not None and download == find_download(row, {}):
         return missing(row)
-    return f"The data set {download.name} is not here. Get it: pz-envs data get {download.name}"
+    sentence = f"The data set {download.name} is not here. Get it: pz-envs data get {download.name}"
+    if download.generated_with:
+        return f"{sentence}   Or play generated tasks: {download.generated_with}"
+    return sentence
 
 
 def has_engine(row: EnvRow) -> bool:

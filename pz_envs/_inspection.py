@@ -16,7 +16,6 @@ from gymnasium.wrappers import TimeLimit
 from pz_envs import catalog
 from pz_envs._layers import list_wrappers
 from pz_envs._purpose import Request
-from pz_envs._records.splits import warn_once
 from pz_envs._wrapped import as_text_env
 from pz_envs.errors import PzError
 from pz_envs.families import EnvRow
@@ -50,7 +49,7 @@ def find_turn_limit(env_id: str, kwargs: Mapping[str, Any] | None = None) -> int
     """Return the turn limit of a game where the user gives none.
 
     It is the game's ``default_max_turns``, else that of its row or of the pz id in its wrappers.
-    A foreign game's own limit raises it.
+    A foreign game's own limit raises it, and so do arguments that make one of pz's games longer.
 
     Raises:
         ConfigError: there is no such id.
@@ -61,22 +60,12 @@ def find_turn_limit(env_id: str, kwargs: Mapping[str, Any] | None = None) -> int
 
         own = count_most_turns(row.kwargs["name"], kwargs.get("settings") or {})
         return max(row.max_turns, own)
-    return _find_limits(row, kwargs)[0]
+    return _count_turns(row.id, kwargs) or _find_limits(row, kwargs)[0]
 
 
 def find_declared_limit(env_id: str, kwargs: Mapping[str, Any]) -> int:
     """Return the turn limit that a game declares, also by a ``TimeLimit``; 0 if it has none."""
     return _find_limits(catalog.find(env_id), kwargs)[1] or _count_turns(env_id, kwargs)
-
-
-def warn_of_short_limit(env_id: str, kwargs: Mapping[str, Any], turns: int) -> None:
-    """Warn if ``turns`` is the default of a family's game, and its arguments call for more."""
-    needed = _count_turns(env_id, kwargs)
-    if needed and turns == catalog.find(env_id).max_turns:
-        warn_once(
-            f"with these arguments {env_id} calls for {needed} turns, but its default turn limit "
-            f"is {turns}. To raise it: --max-turns {needed} in `eval`, elsewhere max_turns={needed}"
-        )
 
 
 def _count_turns(env_id: str, kwargs: Mapping[str, Any]) -> int:

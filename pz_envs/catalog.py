@@ -179,6 +179,8 @@ def engine_module(row: EnvRow) -> str | None:
 def missing(row: EnvRow) -> str | None:
     """Return None when ``row`` can be played now, else a sentence and the command that fixes it.
 
+    Data that some arguments do without are left to ``_fetching.missing_for``.
+
     Raises:
         ConfigError: a file, a module or another package has no such environment.
         DataError: ``PZ_DATA`` names a folder that does not exist.

@@ -32,8 +32,9 @@ import gymnasium
 import numpy as np
 
 from pz_envs._advice import list_advice
+from pz_envs._global_generators import OWN_GENERATOR, describe_use, read_states
 from pz_envs._wrapped import as_text_env
-from pz_envs.catalog import find, make_env, make_wrapped, split_kwargs
+from pz_envs.catalog import families, find, make_env, make_wrapped, split_kwargs
 from pz_envs.errors import EnvError, PzError
 from pz_envs.imports import pause_gc
 from pz_envs.pickles import unpickle_with_defaults
@@ -365,6 +366,19 @@ def _play_listed(env: TextEnv, seed: int) -> list[Any]:
         events.append(_plain(result))
         info = result[4]
     return events
+
+
+def _own_generator(subject: _Subject) -> None:
+    """Playing leaves the global generators of ``random`` and NumPy alone."""
+    with closing(subject.make()) as env:
+        if env.family in families():
+            return  # a family may lend them to its engine
+        for seed in subject.seeds:
+            before = read_states()
+            transcript(env, seed)
+            _play_listed(env, seed)
+            if use := describe_use(before):
+                raise AssertionError(f"it {use}. {OWN_GENERATOR}")
 
 
 def _same_seed(subject: _Subject) -> None:
@@ -721,6 +735,7 @@ RULES: dict[str, Callable[[_Subject], None]] = {
     "info": _info,
     "same seed": _same_seed,
     "listed commands": _listed_commands,
+    "own generator": _own_generator,
     "other process": _other_process,
     "going back": _going_back,
     "fuzzed replies": _fuzzed,

@@ -30,6 +30,10 @@ from pz_envs.platforms import count_cores
 if TYPE_CHECKING:
     from pz_envs.families import EnvRow
 
+_Settings = Annotated[
+    list[str], typer.Option("--set", metavar="KEY=VALUE", help="An environment argument.")
+]
+
 
 def _examples(*commands: str) -> str:
     """Return the end of a help text; the mark at its start keeps the lines from being joined."""
@@ -93,8 +97,8 @@ def list_environments(
     A stand-in is something else than the published benchmark, such as generated tasks.
     """
     from pz_envs._editions import describe, edition_of
-    from pz_envs._fetching import comes_at_first_use
-    from pz_envs.catalog import families, missing, rows
+    from pz_envs._fetching import comes_at_first_use, missing_for
+    from pz_envs.catalog import families, rows
     from pz_envs.errors import did_you_mean
 
     if family is not None and family not in (known := families()):
@@ -107,7 +111,7 @@ def list_environments(
     for row in rows():
         if family not in (None, row.family):
             continue
-        lack = missing(row)
+        lack = missing_for(row)
         table.append({"id": row.id, "family": row.family, "metric": row.metric, "missing": lack})
         state = lack or "playable"
         if lack is not None and comes_at_first_use(row):
@@ -144,28 +148,27 @@ def play(
     ] = None,
     web: Annotated[bool, typer.Option("--web", help="Shop in a browser (WebShop).")] = False,
     port: Annotated[int, typer.Option(min=0, max=65535, help="For --web; 0: any free port.")] = 0,
+    settings: _Settings = [],  # noqa: B006
 ) -> None:
     """Play an environment yourself, in the terminal.
 
     What begins with a slash is no move: /help, /commands, /hint, /undo, /quit.
     """
-    from pz_envs._editions import edition_of, warn_once
-    from pz_envs._fetching import comes_at_first_use
-    from pz_envs.catalog import find, make_env, missing
+    from pz_envs._editions import edition_of
+    from pz_envs._fetching import comes_at_first_use, missing_for
+    from pz_envs.catalog import find, make_env
     from pz_envs.play import play as play_by_hand
 
-    row = find(env)
-    lack = missing(row)
-    if lack is not None and not comes_at_first_use(row):
+    row, kwargs = find(env), dict(map(_parse_setting, settings))
+    lack = missing_for(row, kwargs)
+    if lack is not None and not comes_at_first_use(row, kwargs):
         raise DataError(lack)
-    edition = edition_of(row.id)
     if web:
-        if edition is not None:
-            warn_once(edition)
-        _serve_shop(row.id, seed, port)
+        _serve_shop(row.id, seed, port, kwargs)
         return
+    edition = edition_of(row.id, kwargs)
     title = row.name if edition is None else f"{row.name} ({edition.name})"
-    with closing(make_env(row.id, admissible_commands=commands)) as made:
+    with closing(make_env(row.id, **{"admissible_commands": commands, **kwargs})) as made:
         play_by_hand(made, seed=seed, title=title, transcript=transcript)
 
 
@@ -187,6 +190,7 @@ def demos(
             max=1,
         ),
     ] = 0.0,
+    settings: _Settings = [],  # noqa: B006
 ) -> None:
     """Write an expert's episodes as chats.
 
@@ -196,11 +200,12 @@ def demos(
 
     from pz_envs.demos import write_demos
 
+    kwargs = dict(map(_parse_setting, settings))
     with Progress() as progress:
         task = progress.add_task("playing", total=count)
         done = 0
         for done in write_demos(
-            env, count, out, split=split, min_score=min_score, mistakes=mistakes
+            env, count, out, split=split, min_score=min_score, mistakes=mistakes, env_kwargs=kwargs
         ):
             progress.update(task, completed=done)
         if 0 < done < count:
@@ -208,14 +213,17 @@ def demos(
     print(out)
 
 
-def _serve_shop(env_id: str, seed: int, port: int) -> None:
+def _serve_shop(env_id: str, seed: int, port: int, kwargs: dict[str, Any]) -> None:
     """Let a person shop in a browser until Ctrl-C."""
     if env_id != "pz/WebShop-v0":
         raise ConfigError(f"--web is for pz/WebShop-v0, not {env_id}")
+    allowed = ("source", "goals", "split", "price_seed")
+    if others := kwargs.keys() - set(allowed):
+        raise ConfigError(f"--web takes no `{min(others)}`. Allowed: {', '.join(allowed)}")
     require("starlette", "pz-envs[web]")
     from pz_envs.webshop.browser import ShopServer
 
-    with ShopServer(port, seed=seed) as server, contextlib.suppress(KeyboardInterrupt):
+    with ShopServer(port, seed=seed, **kwargs) as server, contextlib.suppress(KeyboardInterrupt):
         print(f"{server.root}/   (Ctrl-C ends)", flush=True)
         threading.Event().wait()
 
@@ -235,9 +243,7 @@ def serve(
     host: Annotated[
         str, typer.Option(help="Where to listen; beyond this machine, a token is made.")
     ] = "127.0.0.1",
-    settings: Annotated[
-        list[str], typer.Option("--set", metavar="KEY=VALUE", help="An environment argument.")
-    ] = [],  # noqa: B006
+    settings: _Settings = [],  # noqa: B006
     token: Annotated[
         str | None,
         typer.Option(
@@ -421,12 +427,12 @@ def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> b
     from rich.progress import MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
     from rich.table import Table
 
-    from pz_envs.catalog import missing
+    from pz_envs._fetching import missing_for
     from pz_envs.checks import check_many
 
     console = Console(highlight=False, markup=False, emoji=False, soft_wrap=True)
     started = time.monotonic()
-    lacks = {row.id: missing(row) for row in chosen}
+    lacks = {row.id: missing_for(row) for row in chosen}
     family_of = {row.id: row.family for row in chosen}
     counts = {family: Counter[str]() for family in family_of.values()}
     for env_id, lack in lacks.items():

@@ -40,6 +40,7 @@ def write_demos(
     split: str = "train",
     min_score: float | None = None,
     mistakes: float = 0.0,
+    env_kwargs: Mapping[str, Any] | None = None,
 ) -> Iterator[int]:
     """Append demonstrations to a file until it has ``count``; yields how many there are.
 
@@ -56,6 +57,7 @@ def write_demos(
         min_score: the least ``score_norm``, 0 to 1, of an episode that is kept; None: only what
             succeeded, and in games that are measured by their score what scored at all.
         mistakes: chance of a wrong command at each turn; see ``play_demo``.
+        env_kwargs: further arguments of the environment.
 
     Raises:
         ConfigError: ``mistakes`` is not a chance, or the file holds something else.
@@ -68,11 +70,12 @@ def write_demos(
         min_score = 1.0 if row.metric == "success" else 1e-9
     chosen: dict[str, Any] = {"purpose": "train"} if split == "train" else {"split": split}
     check_output(path, lambda file: file.read_bytes().startswith(_LINE_START))
+    chosen |= {"admissible_commands": mistakes > 0, **(env_kwargs or {})}
     kept, seed = _read(path, row.id)
     path.parent.mkdir(parents=True, exist_ok=True)
     vain = 0
     with (
-        closing(make_env(row.id, admissible_commands=mistakes > 0, **chosen)) as env,
+        closing(make_env(row.id, **chosen)) as env,
         path.open("a", encoding="utf-8") as file,
     ):
         while len(kept) < count and vain < 20:

@@ -120,10 +120,10 @@ class TaskSet:
 
 
 class Download(NamedTuple):
-    """A name for ``pz-envs data get``. Unless it ``is_required``, a stand-in plays without it."""
+    """A name for ``pz-envs data get``. ``generated_with`` is an argument that plays without it."""
 
     name: str
-    is_required: bool = True
+    generated_with: str = ""
 
 
 class _Edition(NamedTuple):
@@ -226,3 +226,6 @@ class Family:
     _missing_download: Callable[[Kwargs], Download | None] | None = None
     # Arguments that only choose among files, so that the files' hashes stand for them in an id.
     _file_arguments: tuple[str, ...] = ()
+    # Names the tasks that are played by default, where the same arguments may have meant others.
+    # It is part of a cell's id.
+    _default_tasks: str = ""

@@ -1,4 +1,4 @@
-"""Reads the snapshots and data folders of earlier releases.
+"""Reads the snapshots, games' arguments and data folders of earlier releases.
 
 Every function is pure, and only the function that opens that kind of file calls it.
 """
@@ -12,6 +12,16 @@ from pz_envs._formats import FORMAT_KEY
 
 _SUPPLIED_BY_USERS = ("aime25", "olympiadbench")
 """Up to format 7 these math sets had no download, and users put their own into ``PZ_DATA``."""
+
+
+def upgrade_game_arguments(env_id: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a game's stored arguments with the defaults that it had up to format 12."""
+    name, upgraded = env_id.removeprefix("pz_envs:"), dict(arguments)
+    if name == "pz/Sokoban-v0" and upgraded.get("source", "generated") == "generated":
+        upgraded.setdefault("split_by", "position")
+    if name == "pz/WebShop-v0" and upgraded.setdefault("source", "builtin") == "products_1000":
+        upgraded.setdefault("goals", "human")
+    return upgraded
 
 
 def is_supplied_by_user(file: str, present: Collection[str]) -> bool:

@@ -30,6 +30,7 @@ from pz_agents.rollout.activity import count_episode, count_turn, note_reward
 from pz_agents.rollout.episode import EnvSlot, Finished, InlineSlot, KeptSlots
 from pz_agents.rollout.evaluate import evaluate
 from pz_agents.rollout.evaluation import Evaluation
+from pz_agents.rollout.global_random import GlobalRandomWatch
 from pz_agents.types import Trajectory
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, InfraError
@@ -162,6 +163,7 @@ class Collector:
         self._make_env = partial(catalog.make_env, purpose="train", **kwargs)
         self._collecting, self.held_out = KeptSlots(), KeptSlots()
         self.actor = make_actor(explore=True, commands=commands)
+        self._random = GlobalRandomWatch()
         self.collected_tasks: set[str] = set()
         self.evaluated_tasks: set[str] = set()
 
@@ -250,13 +252,16 @@ class Collector:
                     key, env_seed = next(tasks)
                     live[place] = _Live(len(played), key, env_seed, turns, explores)
                     played.append(Played())
+                    self._random.add(self.env, is_alone=len(live) == 1)
                     slot.begin(self.env, env_seed, None)
             if not live:
+                self._random.stop()  # a user's prior learns next
                 if shows_score(self.env, [gain for episode in played for gain in episode.rewards]):
                     return [replace(episode, reward=sum(episode.rewards)) for episode in played]
                 return played
             answers = self._gather(live)
-            answers |= self._add_proposals(actor, live, answers)
+            with self._random.paused():
+                answers |= self._add_proposals(actor, live, answers)
             for place, episode in sorted(live.items()):
                 reserved = episode.turns
                 ended = self._take(actor, place, episode, answers[place])
@@ -270,7 +275,8 @@ class Collector:
                 quick_generator(settings.seed, episode.key, len(episode.choices))
                 for episode in ready
             ]
-            choices = actor.choose(positions, streams)
+            with self._random.paused():
+                choices = actor.choose(positions, streams)
             for episode, position, choice in zip(ready, positions, choices, strict=True):
                 episode.positions.append(choice.position or position)
                 episode.choices.append(choice)

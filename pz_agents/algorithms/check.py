@@ -133,8 +133,9 @@ def _check_state(algorithm: Algorithm, options: Settings, play: Play) -> Iterato
             copy = reload(state)
             before = hash_attributes(copy)
             played = play(copy, step)
-            if warning := describe_dropped(before, copy):
-                _warn(warning)
+            if problem := describe_dropped(before, copy):
+                yield problem
+                return
             episodes = [_set_reward(item, item.attempt < step) for item in played]
             before = hash_attributes(state)
             _assign_credit(algorithm, episodes, options, state, step)

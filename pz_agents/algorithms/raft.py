@@ -20,7 +20,6 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import compress
 from typing import Any, ClassVar
 
 import numpy as np
@@ -31,26 +30,27 @@ from pz_agents.algorithms import Algorithm, Credit
 from pz_agents.algorithms.credit import members_of, reaches
 from pz_agents.algorithms.grpo import ClipOptions, loss
 from pz_agents.algorithms.rows import rows_of
+from pz_agents.algorithms.turns import has_own_rewards
 from pz_agents.rollout.programs import RolloutContext, Task, single
 from pz_agents.types import Trajectory
-from pz_envs._records.splits import warn_once
 
 
 class Options(ClipOptions):
     """What can be changed about RAFT."""
 
-    accept: float | str = 1.0
+    accept: float | str = "auto"
     """Which rollouts to train on: a minimum reward, each `success`, the `best` of each group, or a
-    step's top share such as `25%` (at least one)."""
+    step's top share such as `25%` (at least one). `auto` is `success`. In a game that reports no
+    wins, or with your own rewards, it is `best`, without groups in which no rollout gains."""
 
     @pydantic.field_validator("accept")
     @classmethod
     def _check_rule(cls, value: float | str) -> float | str:
         share = re.fullmatch(r"(\d+(?:\.\d+)?)%", value) if isinstance(value, str) else None
         is_share = share is not None and 0 < float(share[1]) <= 100
-        if isinstance(value, str) and value not in ("best", "success") and not is_share:
+        if isinstance(value, str) and value not in ("auto", "best", "success") and not is_share:
             raise ValueError(
-                "needed is the least reward, `success`, `best`, or a share such as 25%"
+                "needed is the least reward, `auto`, `success`, `best`, or a share such as 25%"
             )
         return value
 
@@ -84,7 +84,7 @@ def accept(rewards: ArrayLike, groups: Sequence[str], options: Options) -> NDArr
     rewards = np.asarray(rewards, dtype=np.float64)
     if isinstance(options.accept, float):
         return reaches(rewards, options.accept)
-    if options.accept == "success":
+    if options.accept in ("auto", "success"):
         return rewards > 0
     chosen = np.zeros(rewards.shape, np.bool_)
     if options.accept == "best":
@@ -113,11 +113,6 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     """Give the sampled tokens of accepted rollouts an advantage of 1 and leave out the rest."""
     chosen = _accept_rollouts(trajectories, options)
     kept = [item for item, good in zip(trajectories, chosen, strict=True) if good]
-    if options.accept == 1.0 and any(item.success for item in compress(trajectories, ~chosen)):
-        warn_once(
-            "raft rejects won episodes whose reward is below 1. To learn from every win, set "
-            "`options.accept=success`"
-        )
     stats = {
         "groups": len({item.group_id for item in trajectories if item.status != "failed"}),
         "usable_groups": len({item.group_id for item in kept}),
@@ -128,12 +123,32 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
 
 def _accept_rollouts(trajectories: Sequence[Trajectory], options: Options) -> NDArray[np.bool_]:
     """Return the rule's verdict on trajectories; a mark from an earlier verdict changes nothing."""
-    by_success = options.accept == "success"
-    rewards = [
-        np.nan if item.status == "failed" else float(item.success) if by_success else item.reward
-        for item in trajectories
-    ]
-    return accept(rewards, [item.group_id for item in trajectories], options)
+    groups = [item.group_id for item in trajectories]
+    has_failed = [item.status == "failed" for item in trajectories]
+    wins = np.where(has_failed, np.nan, [float(item.success) for item in trajectories])
+    rewards = np.where(has_failed, np.nan, [item.reward for item in trajectories])
+    if options.accept != "auto":
+        return accept(wins if options.accept == "success" else rewards, groups, options)
+    chosen = wins > 0
+    by_reward = _list_games_without_wins(trajectories)
+    for members in members_of(rewards, groups):
+        first = trajectories[members[0]]
+        if first.env_id in by_reward or has_own_rewards(first):
+            best = members[np.argmax(rewards[members])]
+            chosen[members] = False
+            chosen[best] = rewards[best] > min(0.0, rewards[members].min())
+    return chosen
+
+
+def _list_games_without_wins(trajectories: Sequence[Trajectory]) -> set[str]:
+    """Return the games that reported no win, although they have no maximum or have paid it."""
+    played = [item for item in trajectories if item.status != "failed"]
+    at_maximum = (
+        item
+        for item in played
+        if not item.max_score or max(item.score, item.reward) >= item.max_score
+    )
+    return {item.env_id for item in at_maximum} - {item.env_id for item in played if item.success}
 
 
 RAFT = Algorithm(program=program, credit=credit, loss=loss, defaults=Options(surrogate="reinforce"))

@@ -24,7 +24,8 @@ from pz_agents.algorithms.credit import Advantages, Floats, Scale, gae, group_ad
 from pz_agents.algorithms.rows import TrainRow, rewards_of, rows_of
 from pz_agents.types import Step, Trajectory
 
-NOTED_SETTINGS = ("malformed_penalty", "advantages_over", "anchor_states")
+_OWN_REWARDS = ("reward_function", "reward_model")
+NOTED_SETTINGS = ("malformed_penalty", "advantages_over", "anchor_states", *_OWN_REWARDS)
 
 TURN_EPSILON = 1e-6
 """Added to the standard deviation of turns; verl-agent's value."""
@@ -40,6 +41,11 @@ def compares_turns(trajectories: Sequence[Trajectory]) -> bool:
     """Return whether these episodes are of a run with ``advantages_over=turns``."""
     steps = (step for item in trajectories for step in item.steps)
     return any(step.notes.get("advantages_over") == "turns" for step in steps)
+
+
+def has_own_rewards(trajectory: Trajectory) -> bool:
+    """Return whether a user's function or model has paid an episode, in place of its game."""
+    return any(name in step.notes for step in trajectory.steps for name in _OWN_REWARDS)
 
 
 def is_malformed(step: Step) -> bool:

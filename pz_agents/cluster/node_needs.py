@@ -27,7 +27,6 @@ from pz_agents.training.inputs import hash_texts, list_file_texts
 from pz_agents.training.settings import TrainSettings
 from pz_envs import catalog
 from pz_envs._data_identity import identify_data
-from pz_envs._editions import edition_of
 from pz_envs.errors import DataError, PzError
 from pz_envs.families import EnvRow
 
@@ -146,7 +145,7 @@ class RunNeeds:
 
 
 def describe_data(games: Sequence[Game]) -> dict[str, Fact]:
-    """Return the identity of the data of each environment that plays files or a stand-in."""
+    """Return the identity of the data of each environment that plays files."""
     facts = {}
     for env, variants in _group_games(games).items():
         with contextlib.suppress(PzError, OSError):  # making the game reports it
@@ -160,7 +159,7 @@ def check_data(settings: TrainSettings, expected: Mapping[str, str]) -> None:
     """Raise DataError unless this worker has the ``expected`` values of ``describe_data``."""
     facts = describe_data(list_games(settings))
     for name, value in expected.items():
-        # Without a fact nothing stands in: the game downloads its data, or says that it is missing.
+        # Without a fact, the game downloads its data, or says that it is missing.
         if name in facts and facts[name].value != value:
             raise DataError(
                 f"{name} is {facts[name].value} for a worker on {socket.gethostname()}, and "
@@ -193,15 +192,13 @@ def _group_games(games: Sequence[Game]) -> dict[str, list[Game]]:
 
 def _identify(row: EnvRow, games: Sequence[Game]) -> Fact | None:
     hashes: set[str] = set()
-    edition = None
     for game in games:
         kwargs = {**catalog.split_kwargs(row, game.purpose), **game.kwargs}
         files = identify_data(row.id, kwargs)
         hashes.update(files.values())
-        edition = edition or edition_of(row.id, kwargs, files)
     fix = "Give both the same files, for example in a shared PZ_DATA"
     if row.dataset:
         fix += f", or with: pz-envs data get {row.dataset}"
     if hashes:
         return Fact(hash_values(sorted(hashes)), fix)
-    return Fact("a generated stand-in", fix) if edition else None
+    return None

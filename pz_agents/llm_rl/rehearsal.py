@@ -47,7 +47,8 @@ from pz_agents.rollout.programs import single
 from pz_agents.sdk.loading import is_program, load_agent, load_object
 from pz_agents.training.settings import TrainSettings, algorithm_options, count_ranks
 from pz_agents.types import Trajectory
-from pz_envs.catalog import find, missing, split_kwargs
+from pz_envs._fetching import missing_for
+from pz_envs.catalog import find, split_kwargs
 from pz_envs.errors import PzError, install_command, require
 from pz_envs.platforms import count_cores
 
@@ -129,7 +130,8 @@ class Rehearser:
         model, source, remarks = self.find_stand_in(settings.model)
         try:
             games = () if settings.datasets else list_environments(settings)
-            lacks = [Problem.of_error(lack) for game in games if (lack := missing(game.row))]
+            sentences = (missing_for(game.row, game.env_kwargs) for game in games)
+            lacks = [Problem.of_error(sentence) for sentence in sentences if sentence]
             if learns:
                 remarks += _check_start(settings, has_games=not lacks)
             if lacks or model is None:
@@ -338,7 +340,7 @@ def _fit_settings(
 
 def _probe(env: str, env_kwargs: Mapping[str, Any], lists: bool) -> Rehearsal:
     try:
-        if lack := missing(find(env)):
+        if lack := missing_for(find(env), env_kwargs):
             return Rehearsal().add(Problem.of_error(lack))
         evaluation = Evaluation(env=find(env).id, env_kwargs=env_kwargs, turns=_PROBED_TURNS)
         episodes = evaluate(load_agent("random"), evaluation, _PROBED_EPISODES).episodes

@@ -11,6 +11,8 @@ from pz_agents.prompting.reflect_retry import RetryOptions
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.rollout.request_log import NO_CALL_CAUSES
 from pz_agents.types import Trajectory
+from pz_envs.errors import ConfigError
+from pz_envs.families import short_name
 
 _logger = logging.getLogger(__name__)
 
@@ -20,7 +22,8 @@ class RewardSigns:
 
     def __init__(self) -> None:
         self._budget = FailureBudget()
-        self._is_settled = self._has_finished = self._are_wins_settled = False
+        self._is_settled = self._has_finished = False
+        self._games_with_wins: set[str] = set()
 
     def check_played(self, played: Sequence[Trajectory], *, is_last_chance: bool) -> None:
         """Stop a run that would end without a finished episode; a short one has no failure budget.
@@ -61,16 +64,20 @@ class RewardSigns:
             )
 
     def check_wins(self, played: Sequence[Trajectory], algorithm: str) -> None:
-        """Warn if an ``algorithm`` that learns from wins plays a game that seems to report none."""
-        self._are_wins_settled |= any(episode.success for episode in played)
-        if not self._are_wins_settled and any(map(_may_have_won, played)):
-            self._are_wins_settled = True
-            _logger.warning(
-                "%s learns from wins, and the game has paid rewards but reported no win, so every "
-                'attempt counts as lost. Report wins as `info["success"]` or `Outcome.success`, or '
-                "take grpo, which needs only rewards",
-                algorithm,
-            )
+        """Stop an ``algorithm`` that learns from wins in a game that reports none.
+
+        Raises:
+            ConfigError: a game has paid as for a win, and never reported one.
+        """
+        self._games_with_wins |= {episode.env_id for episode in played if episode.success}
+        for episode in played:
+            if episode.env_id not in self._games_with_wins and _may_have_won(episode):
+                raise ConfigError(
+                    f"{algorithm} learns from wins, and {short_name(episode.env_id)} has paid a "
+                    "reward but reported no win, so every attempt would count as lost. Report wins "
+                    'as `info["success"]` or `Outcome.success`, with the `max_score` of a win, or '
+                    "take grpo, which needs only rewards"
+                )
 
 
 def needs_wins(options: Settings) -> bool:

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from pz_agents.algorithms import Algorithm
 from pz_agents.algorithms.state import StateFactory
 from pz_agents.config import Settings
+from pz_agents.errors import AlgorithmError
 from pz_agents.models import MEMORY_FOLDER
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk.agent_state import seed_global_generators
@@ -130,12 +131,16 @@ class RunState:
 
     @contextlib.contextmanager
     def lend_to_program(self) -> Iterator[Any]:
-        """Yield what ``restore`` does, and warn afterwards if it has been changed."""
+        """Yield what ``restore`` does, for a program that may only read it.
+
+        Raises:
+            AlgorithmError: the program has changed it.
+        """
         with self.restore() as state:
             before = hash_attributes(state)
             yield state
-            if warning := describe_dropped(before, state):
-                warn_once(warning)
+            if problem := describe_dropped(before, state):
+                raise AlgorithmError(problem)
 
     def note_commands(self, episode: Trajectory) -> Trajectory:
         """Copy an episode's admissible commands into its notes, if a memory is to learn from it.
@@ -230,11 +235,21 @@ def _write(files: Files, path: str, folder: Path) -> None:
 def _check_round_trip(
     part: _Part, saved: Files, before: Mapping[str, int], learned: Mapping[str, int]
 ) -> None:
-    """Warn of the attributes that ``learn`` has changed, and that the ``saved`` files lack."""
+    """Look for attributes that ``learn`` has changed, and that the ``saved`` files lack.
+
+    An agent gets a warning, since its attribute may be a cache.
+
+    Raises:
+        AlgorithmError: an algorithm's state has one.
+    """
     if learned == before:
         return
     with tempfile.TemporaryDirectory(prefix="pz-state-") as folder:
         _write(saved, part.path, Path(folder))
         with part.factory.restore(Path(folder), training=True) as loaded:
-            if lost := list_lost(before, learned, loaded):
-                warn_once(f"{part.factory.name}: {describe_lost(lost)}")
+            lost = list_lost(before, learned, loaded)
+    if lost:
+        message = f"{part.factory.name}: {describe_lost(lost)}"
+        if isinstance(part.factory, StateFactory):
+            raise AlgorithmError(message)
+        warn_once(message)

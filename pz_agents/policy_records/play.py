@@ -22,7 +22,7 @@ import pydantic
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import ModelError
-from pz_agents.migrate import upgrade_template
+from pz_agents.migrate import upgrade_play_record, upgrade_settings, upgrade_template
 from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder, read_own_template
 from pz_agents.models._choices import read_choose
 from pz_agents.models._specs import SPECIALISTS
@@ -321,7 +321,7 @@ def _read_file(path: Path) -> PlayRecord:
     values = read_config(path)
     check_format(version := values.pop(FORMAT_KEY, None), path)
     values = upgrade_template(values, version, lambda: read_own_template(str(path.parent)))
-    return parse_settings(PlayRecord, values, str(path))
+    return parse_settings(PlayRecord, upgrade_play_record(values, version), str(path))
 
 
 def read_run_record(folder: str | Path) -> PlayRecord:
@@ -332,6 +332,7 @@ def read_run_record(folder: str | Path) -> PlayRecord:
         return PlayRecord()
     read_template = functools.partial(read_own_template, str(settings.get("model")))
     settings = upgrade_template(settings, settings.get(FORMAT_KEY), read_template)
+    settings = upgrade_settings(settings, settings.get(FORMAT_KEY))
     is_built_in = settings["algorithm"] in ALGORITHMS  # a user's file is not run
     return record_of_settings(settings if is_built_in else {**settings, "algorithm": ""})
 

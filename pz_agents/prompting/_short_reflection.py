@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from pz_agents.models.grammar import Grammar, OneOf
+from pz_agents.models.grammar import Free, Grammar, OneOf
 from pz_agents.models.protocol import LanguageModel, past_reply
 from pz_agents.prompting import _short_report
 from pz_agents.prompting.reflection import Report, Verdict
@@ -18,6 +18,7 @@ REPORT_TOKENS = 64
 """Most tokens of a short report: two commands and two labels."""
 
 _MAX_QUOTED_BEFORE = 2  # a longer quote may not fit into a report
+_MAX_ADVICE_TOKENS = 16  # the rest of a report is left for its quote
 _MAX_REPORTS = 1000  # a grammar takes longer to compile with each
 
 _REPORT = re.compile(_short_report.write_report("(.+?)", "(.+)"), re.DOTALL)
@@ -53,7 +54,9 @@ def report_prompt(
 def loss_report_grammar(
     episode: Trajectory, lists: Sequence[Sequence[str]], rng: np.random.Generator
 ) -> Grammar | None:
-    """Return the grammar of reports that blame a played command and name another listed one.
+    """Return the grammar of reports that blame a played command and name a better one.
+
+    The better one is another listed command, or free text in a game without lists.
 
     Args:
         episode: a lost episode.
@@ -61,18 +64,23 @@ def loss_report_grammar(
         rng: draws the reports that are allowed, where there are too many.
 
     Returns:
-        None if no turn had another command.
+        None if no command can be quoted, or no turn listed another.
     """
     played = [_read_command(step.action) for step in episode.steps]
+    is_free = not any(lists)
     reports = []
     for turn, (command, commands) in enumerate(zip(played, lists, strict=False)):
         quote = _short_report.quote_turn(played, turn)
         if command and quote.count(_short_report.AFTER) <= _MAX_QUOTED_BEFORE:
-            others = (other for other in commands if _normalize(other) != _normalize(command))
-            reports += [_short_report.write_report(quote, other) for other in others]
+            others = [other for other in commands if _normalize(other) != _normalize(command)]
+            endings = [""] if is_free else others
+            reports += [_short_report.write_report(quote, ending) for ending in endings]
     if len(reports) > _MAX_REPORTS:
         reports = [reports[index] for index in rng.choice(len(reports), _MAX_REPORTS, False)]
-    return Grammar.sequence(OneOf(reports)) if reports else None
+    if not reports:
+        return None
+    advice = [Free(_MAX_ADVICE_TOKENS, one_line=True)] if is_free else []
+    return Grammar.sequence(OneOf(reports), *advice)
 
 
 def parse_short_report(text: str, episode: Trajectory) -> Report:

@@ -662,7 +662,9 @@ class FewShot(ZeroShot):
         env_id = turn.episode.env_id
         if env_id not in self._pools:
             # Replies that are numbers mean nothing without the list; elsewhere it only takes room.
-            pool = expert_examples(find(env_id), self._turns, commands=self.template.numbered)
+            commands = self.template.numbered
+            source = getattr(turn.episode.env, "_task_source", {})
+            pool = expert_examples(find(env_id), self._turns, commands=commands, **source)
             self._pools[env_id] = tuple(itertools.islice(pool, self._examples + 1))
         others = [item for item in self._pools[env_id] if item.task_id != turn.info["task_id"]]
         chosen = others[: self._examples]
@@ -682,13 +684,14 @@ class FewShot(ZeroShot):
         return replace(action, notes={**action.notes, "examples": shown})
 
 
-def expert_examples(row: EnvRow, turns: int, *, commands: bool) -> Iterator[Example]:
+def expert_examples(row: EnvRow, turns: int, *, commands: bool, **source: Any) -> Iterator[Example]:
     """Yield an expert's episodes of distinct instances, those of ``row`` first, then its family's.
 
     Args:
         row: where an agent will play.
         turns: most turns of an episode.
         commands: keep what could be done at each turn; some engines take seconds to list it.
+        **source: the game's arguments that say where its tasks come from.
     """
     family = [other for other in rows() if other.family == row.family and other.id != row.id]
     seen: set[str] = set()
@@ -699,7 +702,7 @@ def expert_examples(row: EnvRow, turns: int, *, commands: bool) -> Iterator[Exam
         if split is None and other.eval_kwargs:
             continue  # a test set: its questions are no examples
         try:
-            env = make_env(other.id, purpose=split, admissible_commands=commands)
+            env = make_env(other.id, purpose=split, admissible_commands=commands, **source)
         except (ConfigError, DataError):
             continue  # no training split of it, or none that is here
         with closing(env):

@@ -94,9 +94,9 @@ class RetryOptions(Settings):
     written report, as R3L's own code does."""
 
     retry_losses: bool = False
-    """Retry every lost attempt where commands are listed. A short report on it must blame a played
-    command and name another listed one, and `auto` takes that form if the model cannot write JSON.
-    After an unreadable report, the retry begins at a random turn, without guidance."""
+    """Retry every lost attempt. A short report on it must blame a played command and name a better
+    one, and `auto` takes that form if the model cannot write JSON. After an
+    unreadable report, the retry begins at a random turn, without guidance."""
 
     train_win_reports: bool = True
     """Train on the reports about won attempts too."""
@@ -148,16 +148,13 @@ def reflect_retry(
     form = options.report
     if form == "auto":
         form = getattr(agent.model, "report_form", "json")
-        has_lists = any(any(_list_commands(moments[base.key])) for base in ended)
-        needs_retries = options.retry_losses and has_lists
-        if form == "json" and needs_retries and not _can_write_json(agent, options):
+        if form == "json" and options.retry_losses and not _can_write_json(agent, options):
             form = "short"
     is_short = form in ("short", "scored")
     if reflector is None:
         reflect = partial(_reflect_briefly, tells_reward=form == "scored") if is_short else _reflect
         reflections = reflect(agent, ended, moments, options, context.seed)
-        needs_none = options.retry_losses and all(base.success for base in ended)
-        if not (needs_none or any(_must_retry(base, moments[base.key], options) for base in ended)):
+        if not options.retry_losses:
             _warn_if_unreadable(agent, reflections)
     else:
         reflections = [_ask(reflector, base, moments[base.key]) for base in ended]
@@ -180,7 +177,7 @@ def reflect_retry(
     }
     advised = set(plans)
     for base in (item.base for item in again):
-        if _key(base, "retry") not in plans and _must_retry(base, moments[base.key], options):
+        if _key(base, "retry") not in plans and _must_retry(base, options):
             pivot = int(generator(context.seed, "pivot", base.key).integers(len(base.steps)))
             plans[_key(base, "retry")] = Plan(base, moments[base.key], "", pivot, "none")
     specs = [
@@ -250,9 +247,9 @@ def expert_report(base: Trajectory, expert: Sequence[str | None]) -> Report | No
     return None
 
 
-def _must_retry(base: Trajectory, moments: Sequence[Moment], options: RetryOptions) -> bool:
+def _must_retry(base: Trajectory, options: RetryOptions) -> bool:
     """Return whether `retry_losses` demands a retry of ``base``."""
-    return options.retry_losses and not base.success and any(_list_commands(moments))
+    return options.retry_losses and not base.success and bool(base.steps)
 
 
 def _list_commands(moments: Sequence[Moment]) -> list[Sequence[str]]:
@@ -313,7 +310,7 @@ def _reflect_briefly(
         return replay(agent, conversation, met, base.steps).prompt_ids(turn, tokens)
 
     def grammar(base: Trajectory) -> Grammar | None:
-        if not (_must_retry(base, moments[base.key], options) and can_constrain(model)):
+        if not (_must_retry(base, options) and can_constrain(model)):
             return None
         rng = generator(seed, "reports", base.key)
         return loss_report_grammar(base, _list_commands(moments[base.key]), rng)

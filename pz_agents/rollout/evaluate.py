@@ -25,7 +25,7 @@ from pz_agents.rollout.overlap import choose_concurrency
 from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs import catalog
-from pz_envs._inspection import find_turn_limit, warn_of_short_limit
+from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import evaluation_seed
 from pz_envs.twx.repeats import first_equal_task
@@ -139,7 +139,6 @@ def play_held_out(
         options["limits"] = Limits()
         with contextlib.suppress(ConfigError):  # only `make` may know the id
             options["limits"] = Limits(turns=find_turn_limit(env_id, kwargs))
-    warn_of_short_limit(env_id, kwargs, options["limits"].turns)
     options.setdefault("seed", 0)
     options.setdefault("concurrency", choose_concurrency(player))
     if options["concurrency"] is None and not options["limits"].seconds:

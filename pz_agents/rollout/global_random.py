@@ -1,4 +1,4 @@
-"""Notices environments that use the global generator of ``random`` or NumPy.
+"""Refuses environments that use the global generator of ``random`` or NumPy.
 
 Episodes run in threads of one process, so such environments draw each other's numbers. The
 generators' states are compared between the calls of all other foreign code, such as the agent.
@@ -7,19 +7,17 @@ generators' states are compared between the calls of all other foreign code, suc
 from __future__ import annotations
 
 import contextlib
-import random
 from collections.abc import Iterator
 
-import numpy as np
-
-from pz_envs._records.splits import warn_once
+from pz_envs._global_generators import OWN_GENERATOR, describe_use, read_states
+from pz_envs.errors import ConfigError
 
 _MOST_CHECKS = 500
 """A check takes about 30 microseconds, so a long rollout is watched only at its start."""
 
 
 class GlobalRandomWatch:
-    """Warns if a global generator changes while only a user's environments are at work."""
+    """Raises if a global generator changes while only a user's environments are at work."""
 
     def __init__(self) -> None:
         self._env_id = ""
@@ -30,30 +28,34 @@ class GlobalRandomWatch:
     def add(self, env_id: str, *, is_alone: bool) -> None:
         """Take note of an episode that begins. pz's own environments need no watching."""
         if not (self._env_id or is_alone or env_id.startswith(("pz/", "pz_agents.", "textarena:"))):
-            self._env_id, self._states = env_id, _read_states()
+            self._env_id, self._states = env_id, read_states()
+
+    def stop(self) -> None:
+        """Watch no longer, because other code may now draw at any time."""
+        self._checks = _MOST_CHECKS
+
+    def check(self) -> None:
+        """Raise a ``ConfigError`` if an environment has used a global generator."""
+        if self._is_watching and (use := describe_use(self._states)):
+            raise ConfigError(
+                f"{self._env_id} {use}. {OWN_GENERATOR}, or play one episode at a time: "
+                "--concurrency 1 in `eval`, else concurrency=1 or, with a world model, slots=1"
+            )
+
+    @property
+    def _is_watching(self) -> bool:
+        return bool(self._env_id) and not self._is_paused and self._checks < _MOST_CHECKS
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """Check the generators, then ignore what the code in this block does to them."""
-        if self._is_paused or not self._env_id or self._checks >= _MOST_CHECKS:
+        if not self._is_watching:
             yield
             return
+        self.check()
         self._checks += 1
-        for name, state in _read_states().items():
-            if state != self._states[name]:
-                self._checks = _MOST_CHECKS
-                warn_once(
-                    f"{self._env_id} uses the global generator of `{name}`. Episodes that run at "
-                    "once share it, so a seed no longer decides its episode. Give the environment "
-                    "its own generator, e.g. random.Random(seed), or set concurrency to 1"
-                )
         self._is_paused = True
         try:
             yield
         finally:
-            self._states, self._is_paused = _read_states(), False
-
-
-def _read_states() -> dict[str, object]:
-    _, keys, *position = np.random.get_state()  # noqa: NPY002
-    return {"random": random.getstate(), "numpy.random": (np.asarray(keys).tobytes(), position)}
+            self._states, self._is_paused = read_states(), False

@@ -274,8 +274,7 @@ class _Rollout:
             if spec.key in self._keys:
                 raise ConfigError(f"two episodes have the key {spec.key!r}; keys must be unique")
             self._keys.add(spec.key)
-            if self._watches_random:
-                self._random.add(spec.env_id, is_alone=not self._live)
+            self._random.add(spec.env_id, is_alone=not self._live)
             slot = self._take_slot(spec.env_id)
             now = self._now()
             self._live[slot] = LiveEpisode(next(self._order), spec, slot, began=now, asked=now)
@@ -443,6 +442,8 @@ class _Rollout:
         ready = [live for live in ready if live.slot in self._live]
         turns = [live.turn for live in ready if live.turn is not None]
         if self._threads is not None:
+            if not self._watches_random:
+                self._random.stop()
             self._asked.update(ready)
             for live, turn in zip(ready, turns, strict=True):
                 self._threads.start(partial(self._ask_alone, live.slot, turn))
@@ -585,6 +586,7 @@ class _Rollout:
         if notes:
             trajectory = replace(trajectory, error_notes=notes)
         if live.told and self._tell_end:
+            self._random.check()  # its refusal is no fault of the agent
             try:
                 with self._random.paused():
                     self._tell_end(trajectory)

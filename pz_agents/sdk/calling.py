@@ -36,8 +36,8 @@ _UNSEEN_GAME = (
     "and pass each one's newest `info`"
 )
 _SAME_TASK = (
-    "two games seem to play the same task. The agent cannot tell their infos apart, and forgets "
-    "their earlier turns. Load an agent for each game"
+    "two games seem to play the same task. Their infos are a vector's or copies, so the agent "
+    "cannot tell them apart. Load an agent for each game, or pass each game's own newest `info`"
 )
 _TOO_MANY = (
     "the agent remembers %d episodes, and has forgotten the oldest. If you play more at once, "
@@ -62,12 +62,14 @@ class CallableAgent:
     loaded_run: LoadedRun | None = None
     _max_open_episodes = _MAX_OPEN
     _gets_speed_hint = False
+    _remembers_turns = True
 
     def __call__(self, *arguments: Any, **named: Any) -> Any:
         """Return the text for ``env.step``, given the newest ``observation`` and ``info``.
 
         Raises:
-            AgentError: ``info`` is not that of a pz environment, or the agent failed.
+            AgentError: ``info`` is not that of a pz environment, cannot be told from another
+                game's, or the agent failed.
         """
         # A user's subclass may also be a torch module, whose call stays its own.
         if inherited := getattr(super(), "__call__", None):  # noqa: B004
@@ -77,16 +79,27 @@ class CallableAgent:
 
 @dataclass
 class _Open:
-    """An episode in a user's loop; its environment, if that was found, and that one's resets."""
+    """An episode in a user's loop; its environment, if that was found, and that one's resets.
+
+    ``rival_steps`` are the next steps of the episodes that it has replaced, which may still run.
+    """
 
     live: LiveEpisode
     env: TextEnv | None
     resets: int = 0
+    rival_steps: frozenset[int] = frozenset()
 
     @property
     def has_ended(self) -> bool:
         outcome = None if self.env is None else self.env._outcome
         return outcome is not None and (outcome.terminated or outcome.truncated)
+
+    def refuse_other_game(self, info: Mapping[str, Any]) -> None:
+        """Raise an ``AgentError`` if a copied ``info`` is of another game with this task."""
+        step, last = info["steps"], self.live.info["steps"]
+        is_behind = 0 < step <= last and self.live.action is not None
+        if is_behind or (step > last + 1 and step in self.rival_steps):
+            raise AgentError(_SAME_TASK)
 
     def is_continued_by(self, env: TextEnv | None, info: Mapping[str, Any]) -> bool:
         """Return whether ``info`` is of a later turn of this episode."""
@@ -114,6 +127,8 @@ class _Episodes:
         env = None if source is None else source.env()
         key = str(info["task_id"]) if env is None else id(env)
         episode = self._open.get(key)
+        if env is None and episode is not None and agent._remembers_turns:
+            episode.refuse_other_game(info)
         if episode is None or episode.live.action is None:
             episode = self._begin(agent, key, env, observation, info)
         elif episode.is_continued_by(env, info):
@@ -125,9 +140,9 @@ class _Episodes:
         elif env is not None and info["extra"] is episode.live.info["extra"]:  # asked again
             return episode.live.action.text
         else:
-            if env is None and info["steps"]:
-                self._warn_once(_SAME_TASK)
+            rivals = episode.rival_steps | {episode.live.info["steps"] + 1}
             episode = self._begin(agent, key, env, observation, info)
+            episode.rival_steps = rivals
         self._open[key] = self._open.pop(key)
 
         live = episode.live

@@ -251,6 +251,7 @@ class RandomAgent(CallableAgent):
     """
 
     needs_admissible_commands: ClassVar[bool] = True
+    _remembers_turns = False
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         """Return a random action a turn."""

@@ -12,8 +12,9 @@ import hashlib
 import numbers
 import random
 import sys
+import warnings
 from collections import deque
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any
 
 import numpy as np
@@ -46,15 +47,16 @@ def list_lost(before: Mapping[str, int], learned: Mapping[str, int], loaded: Any
 
 
 def describe_lost(names: Iterable[str]) -> str:
-    """Return the warning about attributes that ``list_lost`` has found."""
+    """Return the message about attributes that ``list_lost`` has found."""
     return (
         f"`learn` changed {list_names(names)}, which `save` and `load` do not restore. Every step "
-        "and episode gets a new object, so that change is lost"
+        "and episode gets a new object, so that change is lost. Save it, or keep it in a local "
+        "variable"
     )
 
 
 def describe_dropped(before: Mapping[str, int], state: Any) -> str | None:
-    """Return the warning if a program has changed ``state``, whose hashes were ``before``."""
+    """Return the message if a program has changed ``state``, whose hashes were ``before``."""
     after = hash_attributes(state)
     if not (changed := [name for name in after if after[name] != before.get(name)]):
         return None
@@ -111,6 +113,13 @@ class _Hasher:
             return repr(value.getstate())
         if isinstance(value, np.random.Generator):
             return repr(value.bit_generator.state)
+        if isinstance(value, np.random.RandomState):
+            return value.get_state(legacy=False)
+        if torch and isinstance(value, torch.Generator):
+            return self._simplify(value.get_state())
+        if isinstance(value, Iterator) and type(value).__module__ in ("builtins", "itertools"):
+            with contextlib.suppress(TypeError), warnings.catch_warnings(action="ignore"):
+                return value.__reduce__()[1:]  # its position
         if hasattr(type(value), "state_dict"):
             return value.state_dict()
         is_container = isinstance(value, Mapping | Set | list | tuple | deque | str)

@@ -19,7 +19,7 @@ from pz_agents.settings.presets import is_debug_mode
 from pz_bench.cell.changes import find_change
 from pz_bench.cell.contents import map_texts, texts_in
 from pz_bench.cell.data import drop_file_arguments
-from pz_bench.cell.ids import Identity, flatten_settings
+from pz_bench.cell.ids import DEFAULT_TASKS, Identity, flatten_settings
 from pz_bench.cell.places import map_paths, paths_in
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.cell.spec import Spec
@@ -96,7 +96,7 @@ def list_inputs(spec: Spec, parts: Identity) -> dict[str, Any]:
     for key, text in flatten_settings(parts):
         if key.startswith("spec."):
             inputs[key] = " ".join(_HASH.findall(text))
-        elif not key.startswith(("versions.", "corrections", REVISION)):
+        elif not key.startswith(("versions.", "corrections", REVISION, DEFAULT_TASKS)):
             inputs[key] = json.loads(text)
     return {key: value for key, value in inputs.items() if value}
 

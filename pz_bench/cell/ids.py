@@ -50,11 +50,14 @@ from pz_bench.cell.training import (
 )
 from pz_envs._data_identity import replace_copies
 from pz_envs._version import hash_packages
-from pz_envs.catalog import engine_module, find, rows
+from pz_envs.catalog import engine_module, find, find_family, rows
 from pz_envs.datasets import hash_content
 from pz_envs.seeding import evaluation_seed
 
 Identity = Mapping[str, Any]
+
+DEFAULT_TASKS = "default_tasks"
+"""The part of an identity that names what its game plays by default."""
 
 
 def canonical(value: Any) -> str:
@@ -116,6 +119,7 @@ def identity(spec: Spec) -> dict[str, Any]:
     program_files = command and hash_inputs(command, options)
     optional = {"corrections": corrections, PROGRAM_FILES: program_files}
     optional["model_defaults"] = not command and _list_model_defaults(spec)
+    optional[DEFAULT_TASKS] = find_family(find(spec.env).family)._default_tasks
     return {name: part for name, part in optional.items() if part} | {
         "spec": settings,
         "first_env_seed": evaluation_seed(spec.env, 0),

@@ -32,8 +32,6 @@ def find_lack(spec: CellSpec) -> Lack | None:
     name = download.name if download else ""
     if (sentence := missing(row)) and not (download and has_engine(row)):
         return Lack(sentence, name)
-    if download and not download.is_required:
-        return Lack("Only a stand-in is here.", name)
     if download and comes_at_first_use(row, spec.env_kwargs):
         return Lack("The game is not here; a run tries to download it.", name)
     if download:

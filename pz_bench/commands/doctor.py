@@ -17,6 +17,7 @@ from pz_bench.matrix import load_matrix
 from pz_bench.matrix.expansion import _needed_environments
 from pz_envs import catalog
 from pz_envs._editions import edition_of
+from pz_envs._fetching import missing_for
 from pz_envs._version import PACKAGES, VERSION
 from pz_envs.errors import install_command
 from pz_envs.platforms import count_cores
@@ -88,7 +89,8 @@ def _check_environments() -> Iterator[Finding]:
     """Yield a finding for each family, each stand-in, and each missing game of the starter."""
     starter = dict(_needed_environments(load_matrix("starter")))
     for family in catalog.families().values():
-        editions = {row.id: edition_of(row.id) for row in family.rows if not catalog.missing(row)}
+        lacks = {row.id: missing_for(row) for row in family.rows}
+        editions = {env: edition_of(env) for env, lack in lacks.items() if lack is None}
         stand_ins = {env: edition for env, edition in editions.items() if edition is not None}
         playable = len(editions) - len(stand_ins)
         text = f"{family.title}: {playable} of {len(family.rows)} playable"
@@ -97,7 +99,7 @@ def _check_environments() -> Iterator[Finding]:
         if absent:
             example = next((row for row in absent if row.id in starter), absent[0])
             starter.pop(example.id, None)
-            text += f". {example.id}: {catalog.missing(example)}"
+            text += f". {example.id}: {lacks[example.id]}"
         if playable or absent:
             yield Finding(playable > 0, text)
         yield from (Finding(False, describe_stand_in(*item)) for item in stand_ins.items())

@@ -24,7 +24,6 @@ from pz_bench.matrix import Matrix
 from pz_bench.matrix.additions import trains_on_split
 from pz_bench.matrix.expansion import (
     _absent_environments,
-    _find_lack,
     _needed_environments,
     rows_on,
 )
@@ -69,7 +68,7 @@ def _list_absent(
     for env, lack in absent.items():
         if not has_fetched and comes_at_first_use(find(env)):
             yield f"not in this plan: {env}, which `run` plays too if it can download the game"
-        elif all(_find_lack(row, env) for row in rows_on(matrix, env)):
+        elif all(row.optional for row in rows_on(matrix, env)):
             yield f"left out: {env}: {lack}"
         else:
             yield f"left out: some rows of {env}: {lack}"

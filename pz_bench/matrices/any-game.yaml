@@ -88,7 +88,7 @@ rows:
       - &small
         environments: [pz/Sokoban-v0]
         column_label: Sokoban 5×5
-        env_kwargs: {size: 5, boxes: 1, min_pushes: 1}
+        env_kwargs: {size: 5, boxes: 1, min_pushes: 1, split_by: position}
         max_turns: 8
       - *random
   - <<: [*small, *planner]
@@ -101,7 +101,7 @@ rows:
       - &large
         environments: [pz/Sokoban-v0]
         column_label: Sokoban 6×6
-        env_kwargs: {size: 6, boxes: 1}
+        env_kwargs: {size: 6, boxes: 1, split_by: position}
         max_turns: 15
       - *random
   - <<: [*large, *planner]
@@ -114,7 +114,7 @@ rows:
       - &boxes
         environments: [pz/Sokoban-v0]
         column_label: Sokoban, two boxes
-        env_kwargs: {size: 6, boxes: 2}
+        env_kwargs: {size: 6, boxes: 2, split_by: position}
         max_turns: 25
       - *random
   - <<: [*boxes, *planner]

@@ -24,6 +24,7 @@ rows:
     algorithms: [few-shot, react, reflexion, best-of-n, self-consistency]
     models: [tiny]
 adjust:
+  - {env: pz/WebShop-v0, env_kwargs: {source: builtin}}
   - {algorithm: zeroshot, max_turns: 20, agent_kwargs: {max_new_tokens: 24}}
   - {algorithm: few-shot, max_turns: 5, agent_kwargs: {max_new_tokens: 24}}
   - {algorithm: react, max_turns: 5, agent_kwargs: {max_new_tokens: 48}}

@@ -48,6 +48,7 @@ adjust:
             save_every: 8, precision: bfloat16}
   # A search repeats the instruction, which takes more tokens than other commands.
   - env: pz/WebShop-v0
+    env_kwargs: {source: builtin}
     max_turns: 6
     agent_kwargs: {max_new_tokens: 64}
     sft: {steps: 24, max_turns: 6, learning_rate: 2.0e-4}

@@ -13,6 +13,7 @@ rows:
     episodes: 140
   - environments: [pz/WebShop-v0]
     presets: r3l-study,r3l-webshop
+    env_kwargs: {source: builtin}
     algorithms: *five
     models: *two
     episodes: 100

@@ -85,7 +85,6 @@ rows:
       - &alfworld
         column_label: ALFWorld seen
         optional: true
-        stand_in: false
         models: [mini]
         environments: [pz/ALFWorld-v0]
         episodes: 40

@@ -80,7 +80,7 @@ adjust:
     episodes: all
     max_turns: 12
     train: {max_turns: 12}
-  - {env: pz/WebShop-v0, max_turns: 6, train: {max_turns: 6}}
+  - {env: pz/WebShop-v0, env_kwargs: {source: builtin}, max_turns: 6, train: {max_turns: 6}}
   - {env: pz/NumberLine-v0, max_turns: 6, train: {max_turns: 6}}
   - {algorithm: "*zero", env: pz/Sokoban-v0, train: &longer {steps: 10, episodes_per_step: 32}}
   - {model: mini, env: pz/ALFWorld-v0, train: {steps: 16}}

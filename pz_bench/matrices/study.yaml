@@ -150,7 +150,7 @@ rows:
     algorithms: [grpo, grpo-shuffled]
     models: ["recipe:sokoban"]
     environments: [pz/Sokoban-v0]
-    env_kwargs: {size: 5, boxes: 1, min_pushes: 1}
+    env_kwargs: {size: 5, boxes: 1, min_pushes: 1, split_by: position}
     episodes: 400
     max_turns: 8
     agent_kwargs: {choose: true, temperature: 0.0, max_new_tokens: 4}

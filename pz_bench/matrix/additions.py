@@ -25,6 +25,7 @@ from pz_bench.matrix import Matrix, Row, expand, parse_matrix
 from pz_bench.matrix.expansion import locate_agent, match_names, rows_on
 from pz_bench.matrix.names import is_glob, match_environments
 from pz_envs import catalog
+from pz_envs._fetching import missing_for
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
@@ -197,8 +198,8 @@ def _get_training_kwargs(learner: CellSettings) -> dict[str, Any]:
 
 def _lists_commands(env_id: str) -> bool:
     """Return whether an environment has the lists of commands that a world model chooses from."""
-    if catalog.missing(catalog.find(env_id)) is not None:
-        return True  # its cells are listed as not run
+    if missing_for(row := catalog.find(env_id)) is not None:
+        return catalog.find_family(row.family).lists_commands
     with closing(catalog.make_env(env_id, admissible_commands=True)) as env:
         return env.reset(seed=0)[1]["admissible_commands"] is not None
 

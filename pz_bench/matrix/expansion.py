@@ -50,7 +50,7 @@ from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.node import model_of
 from pz_envs import catalog, datasets
-from pz_envs._fetching import find_download, missing_for
+from pz_envs._fetching import missing_for
 from pz_envs._inspection import find_turn_limit
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError, did_you_mean
@@ -168,18 +168,8 @@ def _absent_environments(matrix: Matrix) -> dict[str, str]:
         for row in matrix.rows
         if row.optional
         for env in match_environments(row.environments, matrix.name)
-        if (lack := _find_lack(row, env))
+        if (lack := missing_for(catalog.find(env), row.env_kwargs))
     }
-
-
-def _find_lack(row: Row, env: str) -> str | None:
-    """Return why an optional row leaves out ``env``, with the remedy; None if it plays it."""
-    entry = catalog.find(env)
-    if lack := catalog.missing(entry):
-        return lack
-    if not row.stand_in and (download := find_download(entry, row.env_kwargs)):
-        return f"Its real tasks are not here. Get them: pz-envs data get {download.name}"
-    return None
 
 
 def rows_on(matrix: Matrix, *env_ids: str) -> list[Row]:
@@ -279,7 +269,7 @@ def _expand_row(
     environments = [
         env
         for env in match_environments(row.environments, where)
-        if not (row.optional and _find_lack(row, env))
+        if not (row.optional and missing_for(catalog.find(env), row.env_kwargs))
     ]
     for algorithm in map(complete_name, row.algorithms):
         check_algorithm(algorithm)

@@ -25,6 +25,7 @@ from pz_bench.protocol.schema import OVERALL, TEMPLATED, Game, Protocol, Referen
 from pz_bench.runner import Job
 from pz_envs import catalog, datasets
 from pz_envs._editions import describe, edition_of
+from pz_envs._fetching import missing_for
 from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 
@@ -79,7 +80,7 @@ def fetch_datasets(matrix: Matrix, env_ids: Sequence[str]) -> None:
     for name in matrix.leaderboard.datasets if matrix.leaderboard else ():
         folder = datasets.dataset_for(name)[0].folder
         rows = (row for row in map(catalog.find, env_ids) if row.dataset == folder)
-        if any(catalog.missing(row) or edition_of(row.id) for row in rows):
+        if any(missing_for(row) or edition_of(row.id) for row in rows):
             with contextlib.suppress(DataError):  # its cells are then listed as not run
                 datasets.get(name)
 

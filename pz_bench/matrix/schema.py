@@ -102,9 +102,6 @@ class Row(SeededSettings):
     """Leave out each environment of this row that lacks its data or its package. `pz-bench run`
     first fetches data that are freely licensed. Without it, such cells are listed as not run."""
 
-    stand_in: bool = True
-    """With false, an `optional` row also leaves out an environment that has only its stand-in."""
-
     files: Mapping[str, str] = {}
     """Arguments of the environment as globs in the data folder; the first match by name is
     played. Without a match the row is left out."""

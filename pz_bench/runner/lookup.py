@@ -21,7 +21,7 @@ from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
 from pz_bench.cell.changes import CHANGES, find_change, find_corrections, is_before
-from pz_bench.cell.data import normalize_inputs
+from pz_bench.cell.data import drop_file_arguments, normalize_inputs
 from pz_bench.cell.given import (
     DEBUG_MODE,
     PARENTS,
@@ -241,7 +241,10 @@ def pair_with_today(
 def _read_settings(cell: store.CellResult, spec: CellSpec, parts: Identity) -> dict[str, Any]:
     """Return the settings in a cell's identity, in the form that ``parts`` of ``spec`` has."""
     train = align_training(cell.train, parts["spec"].get("train", {}), spec)
-    return {**cell.identity.get("spec", {}), "train": train}
+    settings = cell.identity.get("spec", {})
+    # An identity is never upgraded, so it lacks the arguments that a migration has written out.
+    arguments = drop_file_arguments(cell.spec.env, cell.spec.env_kwargs)
+    return {**settings, "env_kwargs": arguments | settings.get("env_kwargs", {}), "train": train}
 
 
 def _has_settings(cell: store.CellResult, spec: CellSpec, parts: Identity) -> bool:

@@ -32,6 +32,7 @@ from pz_bench.runner.game_probe import ProbedGame, probe_game, probe_opening
 from pz_bench.runner.job import BillRange, Job, PromptSizes
 from pz_bench.runner.node import model_of
 from pz_envs import catalog
+from pz_envs._fetching import missing_for
 from pz_envs.errors import PzError
 
 _MAX_GAMES = 12
@@ -85,7 +86,7 @@ def _is_billed(spec: CellSpec) -> bool:
 def _needs_probe(spec: CellSpec) -> bool:
     """Return whether a cell has an API model, or a game whose turn limit says little."""
     row = catalog.find(spec.env)
-    if spec.protocol or catalog.missing(row):
+    if spec.protocol or missing_for(row, spec.env_kwargs):
         return False
     is_users = row.family not in catalog.families()
     return bool(api_models(spec)) or (is_users and spec.max_turns > 1)
@@ -113,7 +114,7 @@ def measure_prompts(jobs: Sequence[Job]) -> None:
 def _find_model(job: Job) -> str | None:
     """Return a cell's large or served model, if pz writes its prompts in one of pz's games."""
     spec, row = job.spec, catalog.find(job.spec.env)
-    if spec.protocol or row.family not in catalog.families() or catalog.missing(row):
+    if spec.protocol or row.family not in catalog.families() or missing_for(row, spec.env_kwargs):
         return None
     settings = training_settings(spec) if spec.is_trained else None
     if language := getattr(settings, "language", None):

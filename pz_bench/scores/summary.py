@@ -308,7 +308,7 @@ def _has_seen_sokoban_levels(cell: CellResult, row: EnvRow) -> bool:
     is_pretrained = (spec.model or "").startswith("recipe:sokoban")
     has_learned = spec.is_trained and spec.source.env == spec.env
     is_small = np.max(spec.env_kwargs.get("size", _SMALL_SOKOBAN + 1)) <= _SMALL_SOKOBAN
-    is_by_position = spec.env_kwargs.get("split_by") != "room"
+    is_by_position = spec.env_kwargs.get("split_by") == "position"
     return bool(is_small) and (is_pretrained or (has_learned and is_by_position))
 
 

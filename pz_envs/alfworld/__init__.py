@@ -19,23 +19,17 @@ from pz_envs.families import (
 )
 
 
-def _missing(row: EnvRow) -> str | None:
-    from pz_envs.alfworld.games import missing_games
-
-    return missing_games(row.kwargs["split"])
-
-
 def _missing_download(kwargs: Kwargs) -> Download | None:
     from pz_envs.alfworld.games import Split, published
     from pz_envs.alfworld.goals import find_goals
 
-    split = kwargs["split"]
+    split = kwargs.get("split", "train")
     if kwargs.get("source") is not None or split not in get_args(Split):
         return None
     is_human = kwargs.get("goals") == "human"
     if published(split):
         return Download("alfred") if is_human and find_goals(split) is None else None
-    return Download("alfworld", is_required=is_human or any(map(published, get_args(Split))))
+    return Download("alfworld", generated_with="" if is_human else "source=generated")
 
 
 def _find_games() -> Mapping[str, Path]:
@@ -50,18 +44,17 @@ def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
 
     source = kwargs.get("source")
     files: dict[str, Path | str] = {**_find_games(), **named_file(source)}
-    if kwargs.get("goals") == "human" and (digest := hash_goals(kwargs["split"], source)):
+    if kwargs.get("goals") == "human" and (
+        digest := hash_goals(kwargs.get("split", "train"), source)
+    ):
         files["human goals"] = digest
     return files
 
 
 def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None:
     source = kwargs.get("source")
-    if source is None and kwargs.get("goals") == "human":
-        return HUMAN_EDITION
     if source is None:
-        # Files that only training played are listed as "train NAME".
-        return None if any(not name.startswith("train ") for name in files) else GENERATED_EDITION
+        return HUMAN_EDITION if kwargs.get("goals") == "human" else None
     return GENERATED_EDITION if source == "generated" else _Edition.own_data("Households", source)
 
 
@@ -100,8 +93,8 @@ FAMILY = Family(
             id="pz/ALFWorld-v0",
             family="alfworld",
             entry_point="pz_envs.alfworld.env:ALFWorldEnv",
-            kwargs={"split": "valid_seen"},
             train_kwargs={"split": "train"},
+            eval_kwargs={"split": "valid_seen"},
             max_turns=50,
             dataset="alfworld",
         ),
@@ -132,9 +125,9 @@ FAMILY = Family(
         commands="\n\nYou can do one of these:\n{commands}",
         separator="\n",
     ),
-    missing=_missing,
     files=_played_files,
     _missing_download=_missing_download,
     _edition=_edition,
     _task_sets=(_GAMES,),
+    _default_tasks="the published games",
 )

@@ -26,5 +26,5 @@ HUMAN_EDITION = _Edition(
 GENERATED_EDITION = _Edition(
     "Generated households",
     "Households that pz generates, not ALFWorld's games. Published figures do not apply.",
-    "Get ALFWorld's games: pz-envs data get alfworld",
+    "For ALFWorld's games, leave `source` out. Get them: pz-envs data get alfworld",
 )

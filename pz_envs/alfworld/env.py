@@ -15,7 +15,16 @@ from typing import Any, ClassVar, Literal, get_args
 
 import numpy as np
 
-from pz_envs.alfworld.games import GENERATED, Game, Opened, Split, choose, load_games, open_game
+from pz_envs.alfworld.games import (
+    GENERATED,
+    Game,
+    Games,
+    Opened,
+    Split,
+    choose,
+    load_games,
+    open_game,
+)
 from pz_envs.alfworld.goals import Goals, check_not_generated, load_goals
 from pz_envs.alfworld.household import with_original_texts
 from pz_envs.alfworld.native import NOTHING, Household, Record
@@ -86,7 +95,8 @@ class ALFWorldEnv(TextEnv):
             raise ConfigError(f"goals={goals!r}: allowed are template, human")
         if goals == "human":
             check_not_generated(split, source)
-        self._split = split
+        self._split, self._source = split, source
+        self._task_source = {"source": source} if source == GENERATED else {}
         self._verbatim = verbatim
         self._games = load_games(split, source)
         self._chosen = choose(self._games.games, task_types)
@@ -156,7 +166,7 @@ class ALFWorldEnv(TextEnv):
 
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
         game = self._chosen[task_index(options, len(self._chosen))]
-        household = self._open(game)
+        household = self._open(self._games, game)
         self._followed = 0
         observation = household.begin()
         self._task_id = f"alfworld/{self._split}/{game.name}"
@@ -190,9 +200,10 @@ class ALFWorldEnv(TextEnv):
 
     def _load(self, engine: bytes, header: Mapping[str, Any]) -> None:
         name, saved_by, followed, state = json.loads(engine)
-        game = self._games.find(name)
+        games = self._games if name in self._games else self._find_games(header)
+        game = games.find(name)
         self._outcome = None  # the episode on the table goes away, whatever comes of this
-        household = self._open(game)
+        household = self._open(games, game)
         if saved_by != self._extra["engine"]:
             raise EnvError(
                 f"this snapshot is of engine={saved_by!r}, the environment plays the game on "
@@ -204,11 +215,18 @@ class ALFWorldEnv(TextEnv):
         self._extra["help"] = header["outcome"]["extra"]["help"]
         self._followed = followed
 
-    def _open(self, game: Game) -> Household | ReferenceHousehold:
+    def _find_games(self, header: Mapping[str, Any]) -> Games:
+        """Return the games of a snapshot's own split, which are generated if it says so."""
+        split = header["task_id"].split("/")[1]
+        if header["outcome"]["extra"]["generated"]:
+            return load_games(split, GENERATED)
+        return load_games(split, None if self._source == GENERATED else self._source)
+
+    def _open(self, games: Games, game: Game) -> Household | ReferenceHousehold:
         """Put the start of ``game`` on the table."""
         if self._playing is not None and game == self._game:
             return self._playing
-        opened = open_game(self._games, game)
+        opened = open_game(games, game)
         self._playing = self._choose_engine(opened)
         self._game, self._record = game, opened.record
         fell_back = opened.not_covered if self._engine == "native" else ""
@@ -218,7 +236,7 @@ class ALFWorldEnv(TextEnv):
             "game": game.name,
             "task_type": game.task_type,
             "wording": opened.record.wording,
-            "generated": self._games.source == GENERATED,
+            "generated": games.source == GENERATED,
             "engine": "native" if isinstance(self._playing, Household) else "reference",
             "not_covered": fell_back or None,
         }

@@ -4,8 +4,7 @@ A source is a ``.tar``, ``.tar.gz``, ``.tar.xz`` or ``.zip`` archive, or a folde
 ``<split>/<task>/<trial>/game.tw-pddl`` files anywhere below it. It is read once: problems and
 walkthroughs go into a cache file of compressed records, built whole or not at all; a later start
 reads its index alone. Games are sorted by name, never in the order of a directory; their task type
-is the first word of the task's folder. Unsolvable games are left out, as the original does. Where
-no game of ALFWorld's is on the machine at all, generated households stand in and a warning says so.
+is the first word of the task's folder. Unsolvable games are left out, as the original does.
 """
 
 from __future__ import annotations
@@ -28,9 +27,8 @@ from typing import Any, Literal, get_args
 
 from pz_envs import datasets
 from pz_envs._caching import build_once, locked_cache
-from pz_envs._editions import warn_once
 from pz_envs._formats import CACHE_FORMAT, FORMAT_KEY, NewerFormatError, check_format
-from pz_envs.alfworld.editions import GENERATED_EDITION, RELEASED_GAMES
+from pz_envs.alfworld.editions import RELEASED_GAMES
 from pz_envs.alfworld.household import TASK_TYPES, generate
 from pz_envs.alfworld.native import Record, World, task_line
 from pz_envs.alfworld.parsing import NotCoveredError
@@ -98,6 +96,9 @@ class Games:
     def __reduce__(self) -> tuple[Callable[..., Games], tuple[Any, ...]]:
         return self._origin
 
+    def __contains__(self, name: str) -> bool:
+        return name in self._by_name
+
     def find(self, name: str) -> Game:
         """Return a game by name.
 
@@ -119,7 +120,7 @@ def load_games(split: Split, source: str | None = None) -> Games:
         source: an archive, a folder, or ``"generated"``; None looks for
             ``alfworld/games_<split>.tar.xz`` in ``PZ_DATA`` and the download folder, then for what
             ``alfworld-download`` left in ``$ALFWORLD_DATA`` or ``~/.cache/alfworld``, then for the
-            archive of ``pz-envs data get alfworld``, and generates games where no split is found.
+            archive of ``pz-envs data get alfworld``.
 
     Raises:
         ConfigError: no such split.
@@ -130,16 +131,15 @@ def load_games(split: Split, source: str | None = None) -> Games:
             f"split={split!r}: allowed are {', '.join(get_args(Split))}."
             f"{did_you_mean(str(split), get_args(Split))}"
         )
-    if source is None:
-        problem, path = missing_games(split), published(split)
-        if problem is not None:
-            raise DataError(problem)
-        if path is None:
-            warn_once(GENERATED_EDITION)
-    else:
-        path = None if source == GENERATED else Path(source).expanduser()
-    if path is None:
+    if source == GENERATED:
         return _generated(split)
+    path = published(split) if source is None else Path(source).expanduser()
+    if path is None:
+        raise DataError(
+            f"The ALFWorld games of {split} are not here. Get them: pz-envs data get alfworld   "
+            f"Or set PZ_DATA to a folder that holds alfworld/games_{split}.tar.xz, name an archive "
+            "or folder of game files as `source`, or play generated households: source=generated"
+        )
     if not path.exists():
         raise DataError(
             f"No ALFWorld games at {source}. Allowed: a folder or an archive (.tar.xz, "
@@ -148,25 +148,6 @@ def load_games(split: Split, source: str | None = None) -> Games:
     path = path.resolve()
     folder = datasets.cache_dir() / "alfworld"
     return _load(path, split, folder / f"{split}-{fingerprint(path)}.games")
-
-
-def missing_games(split: Split = "train") -> str | None:
-    """Return None when ``split`` can be played, else a sentence with the way to its games.
-
-    A split is missing where another one is here; without any, generated games stand in for all.
-
-    Raises:
-        DataError: ``PZ_DATA`` names a folder that does not exist.
-    """
-    if published(split) is not None or not any(map(published, get_args(Split))):
-        return None
-    return (
-        f"The ALFWorld games of {split} are not here. Get them: "
-        f"pz-envs data get alfworld   or put games_{split}.tar.xz into "
-        f"{datasets.download_root() / 'alfworld'}, set PZ_DATA to a folder that holds "
-        f"alfworld/games_{split}.tar.xz, name an archive or folder of game files: source=..., or "
-        "play generated households: source='generated'"
-    )
 
 
 @locked_cache(8)

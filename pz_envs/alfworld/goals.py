@@ -58,7 +58,7 @@ def check_not_generated(split: Split, source: str | None) -> None:
 
     Raises:
         ConfigError: ``source`` asks for them.
-        DataError: they would stand in for ALFWorld's games.
+        DataError: ALFWorld's games are not here.
     """
     if source == GENERATED:
         raise ConfigError("goals='human' needs ALFWorld's games; source='generated' has templates")

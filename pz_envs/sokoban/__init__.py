@@ -120,6 +120,7 @@ FAMILY = Family(
     ),
     files=_played_files,
     _missing_download=_missing_download,
+    _default_tasks="generated levels, split by room",
     _task_sets=tuple(
         map(_describe_levels, _LEVEL_HASHES[::3], _LEVEL_HASHES[1::3], _LEVEL_HASHES[2::3])
     ),

@@ -59,7 +59,7 @@ class SokobanEnv(TextEnv):
             picks a level of a file, else the seed does.
         split: ``"train"``, ``"valid"`` or ``"test"``; your own file is not split.
         split_by: ``"room"`` holds out walls and targets, ``"position"`` only first positions.
-            It is for generated levels.
+            It is for generated levels, where None means ``"room"``.
         difficulty: for Boxoban: ``"unfiltered"``, ``"medium"`` (no test split) or ``"hard"``.
         view: ``"symbols"`` draws the room; ``"text"`` describes it.
         reward: ``"boxes"``: +1 for a box onto a target, -1 for one off; ``"gym-sokoban"`` adds -0.1
@@ -88,7 +88,7 @@ class SokobanEnv(TextEnv):
         *,
         source: str = "generated",
         split: Split = "train",
-        split_by: SplitBy = "position",
+        split_by: SplitBy | None = None,
         difficulty: Difficulty = "unfiltered",
         view: Literal["symbols", "text"] = "symbols",
         reward: Literal["boxes", "gym-sokoban"] = "boxes",
@@ -102,13 +102,13 @@ class SokobanEnv(TextEnv):
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         check_choice("split", split, get_args(Split))
-        check_choice("split_by", split_by, get_args(SplitBy))
+        check_choice("split_by", split_by or "room", get_args(SplitBy))
         if split_by == "room" and source != "generated":
             raise ConfigError(f"split_by='room' is for generated levels, not source={source!r}")
         check_choice("view", view, ("symbols", "text"))
         check_choice("reward", reward, ("boxes", "gym-sokoban"))
         self._split: Split = split
-        self._split_by: SplitBy = split_by
+        self._split_by: SplitBy = split_by or "room"
         self._knobs = Knobs(_pair("size", size), _pair("boxes", boxes), min_pushes)
         self._levels = None if source == "generated" else load_levels(source, split, difficulty)
         self.task_range = None if self._levels is None else range(len(self._levels))

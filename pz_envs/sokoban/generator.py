@@ -54,7 +54,7 @@ class Knobs:
 
 
 def generate(
-    rng: np.random.Generator, split: Split, knobs: Knobs, split_by: SplitBy = "position"
+    rng: np.random.Generator, split: Split, knobs: Knobs, split_by: SplitBy = "room"
 ) -> Level:
     """Draw a level of ``split``; it can be solved, with no fewer than ``min_pushes`` pushes.
 

@@ -1,11 +1,9 @@
 """WebShop: find and buy the product that an instruction describes."""
 
-import contextlib
 from collections.abc import Mapping
 from pathlib import Path
 
 from pz_envs.datasets import named_file
-from pz_envs.errors import DataError
 from pz_envs.families import Download, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet, _Edition
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
 
@@ -22,28 +20,13 @@ def _missing_download(kwargs: Kwargs) -> Download | None:
         return None
     here = _played_files(kwargs).keys()
     is_here = here >= set(_CLEANED_FILES) or here >= {file.name for file in dataset.files}
-    return None if is_here else Download(dataset.name)
-
-
-def _describe_built_in_shop() -> _Edition:
-    """Return the stand-in. Its remedy names a published shop that is here, if there is one."""
-    from pz_envs.webshop.sources import FULL, PUBLISHED
-
-    remedies = {
-        FULL: f"The full shop is here: set source={FULL}",
-        PUBLISHED: f"The shop of 1,000 products is here: set source={PUBLISHED}, goals=synthetic",
-    }
-    with contextlib.suppress(DataError):  # the built-in shop also plays with a wrong PZ_DATA
-        for source, remedy in remedies.items():
-            if _missing_download({"source": source}) is None:
-                return _BUILT_IN_SHOP._replace(remedy=remedy)
-    return _BUILT_IN_SHOP
+    return None if is_here else Download(dataset.name, generated_with="source=builtin")
 
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
     from pz_envs.webshop.sources import BUILT_IN, FULL, PUBLISHED, find_published
 
-    source = kwargs.get("source", BUILT_IN)
+    source = kwargs.get("source", PUBLISHED)
     if source in (PUBLISHED, FULL):
         return find_published(source)
     return {} if source == BUILT_IN else named_file(source)
@@ -52,9 +35,9 @@ def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
 def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None:
     from pz_envs.webshop.sources import BUILT_IN, FULL, PUBLISHED, _is_full_shop
 
-    source = str(kwargs.get("source", BUILT_IN))
+    source = str(kwargs.get("source", PUBLISHED))
     if source == BUILT_IN:
-        return _describe_built_in_shop()
+        return _BUILT_IN_SHOP
     if source == PUBLISHED:
         note = "WebShop's shop of 1,000 products. Figures for its full shop do not apply."
         return _Edition("WebShop-1000", note, _REMEDY, is_published=True)
@@ -103,10 +86,12 @@ FAMILY = Family(
             id="pz/WebShop-v0",
             family="webshop",
             entry_point="pz_envs.webshop.env:WebShopEnv",
+            kwargs={"source": "products_1000"},
             train_kwargs={"split": "train"},
             eval_kwargs={"split": "test"},
             metric="score_norm",
             max_turns=15,
+            dataset="webshop",
         ),
     ),
     datasets=(SMALL_SHOP, FULL_SHOP),
@@ -123,4 +108,5 @@ FAMILY = Family(
     _missing_download=_missing_download,
     _edition=_edition,
     _task_sets=(_PRODUCTS,),
+    _default_tasks="WebShop-1000 with synthetic goals",
 )

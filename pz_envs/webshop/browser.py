@@ -27,7 +27,7 @@ from starlette.routing import Route
 from pz_envs.web import LOOPBACK, WebServer
 from pz_envs.webshop.goals import GoalKind, Split
 from pz_envs.webshop.session import Node, Session
-from pz_envs.webshop.sources import open_shop
+from pz_envs.webshop.sources import PUBLISHED, open_shop, usual_goals
 
 _MOST_SESSIONS = 256
 _LONGEST_BODY = 65_536
@@ -49,7 +49,7 @@ class ShopServer(WebServer):
     Args:
         port: 0 takes a free one.
         source: as for ``open_shop``.
-        goals: the kind of goals.
+        goals: as for the environment.
         split: the goals that ``/`` chooses among.
         seed: decides that choice.
         price_seed: as for the environment.
@@ -62,14 +62,14 @@ class ShopServer(WebServer):
         self,
         port: int = 0,
         *,
-        source: str = "builtin",
-        goals: GoalKind = "human",
+        source: str = PUBLISHED,
+        goals: GoalKind | None = None,
         split: Split = "train",
         seed: int = 0,
         price_seed: int = 0,
     ) -> None:
         self._shop = open_shop(source, None)
-        self._goals = self._shop.goals(goals, price_seed)
+        self._goals = self._shop.goals(goals or usual_goals(source), price_seed)
         self._range = self._goals.in_split(split)
         self._rng = random.Random(seed)
         self._sessions: OrderedDict[str, Session] = OrderedDict()

@@ -10,32 +10,31 @@ from __future__ import annotations
 
 import json
 import random
+import re
 from collections.abc import Mapping
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
 
-from pz_envs._editions import warn_once
-from pz_envs._records.splits import warn_once as warn_text_once
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.migrate import is_same_shop_task
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
-from pz_envs.webshop import _describe_built_in_shop
 from pz_envs.webshop.expert import oracle_action, reader_action, without_price
 from pz_envs.webshop.goals import (
     GoalKind,
+    Goals,
     Split,
     check_choice,
     draw_like_original,
 )
 from pz_envs.webshop.session import ObservationMode, Session
-from pz_envs.webshop.sources import BUILT_IN, PUBLISHED, open_shop
+from pz_envs.webshop.shop import Shop
+from pz_envs.webshop.sources import BUILT_IN, PUBLISHED, open_shop, usual_goals
 
 SEARCH_PLACEHOLDER = "search[<query>]"
 """The admissible command that stands for every search; sent literally, it searches for the goal."""
 
 Draw = Literal["uniform", "faithful"]
-_FEW_GOALS = 50
 _MAX_HISTORY = 100
 
 _RULES = (
@@ -46,6 +45,24 @@ _RULES = (
 )
 
 
+class _Tasks(NamedTuple):
+    """A shop with its goals. ``name`` begins their task ids, and ``identity`` is in snapshots."""
+
+    shop: Shop
+    goals: Goals
+    name: str
+    identity: str
+
+    def has_snapshot(self, identity: str, index: int, header: Mapping[str, Any]) -> bool:
+        """Return whether a snapshot is of one of these tasks."""
+        if identity == self.identity:
+            return True
+        if index >= len(self.goals):
+            return False
+        task_id, goal = f"{self.name}/{index}", self.goals[index].instruction_text
+        return is_same_shop_task(header, identity, self.identity, task_id, goal)
+
+
 class WebShopEnv(TextEnv):
     """An instruction and web pages in, ``search[...]`` and ``click[...]`` out.
 
@@ -54,12 +71,13 @@ class WebShopEnv(TextEnv):
     it searches for the instruction's words. As in the original, searching works on every page.
 
     Args:
-        source: ``"builtin"``, ``"products_1000"``, ``"products_full"`` or a folder. The
-            first is a catalogue that pz generates; the next two are the published shops. A folder
+        source: ``"products_1000"``, ``"products_full"``, ``"builtin"`` or a folder. The
+            first two are the published shops, and pz generates the third. A folder
             is made by ``pz-envs data import-webshop`` or holds the original's files; see
             ``open_shop``.
         num_products: use only the first N records. None takes all (10,000 built in).
-        goals: ``"human"`` or ``"synthetic"`` instructions.
+        goals: ``"human"`` or ``"synthetic"`` instructions. None takes the synthetic ones of
+            ``"products_1000"``, which has only 13 human ones, and the human ones of other shops.
         split: ``"train"``, ``"eval"``, ``"test"``, ``"all"``, ``"product_train"``,
             ``"product_test"``, ``"fork_train"`` or ``"fork_test"``. The product splits share no
             product (``Goals.in_split``). The fork splits are the ranges of the published R3L runs.
@@ -89,9 +107,9 @@ class WebShopEnv(TextEnv):
     def __init__(
         self,
         *,
-        source: str = "builtin",
+        source: str = "products_1000",
         num_products: int | None = None,
-        goals: GoalKind = "human",
+        goals: GoalKind | None = None,
         split: Split = "train",
         observation_mode: ObservationMode = "text_rich",
         draw: Draw = "uniform",
@@ -109,21 +127,16 @@ class WebShopEnv(TextEnv):
         for name, value in (("num_prev_obs", num_prev_obs), ("num_prev_actions", num_prev_actions)):
             if not 0 <= value <= _MAX_HISTORY:
                 raise ConfigError(f"{name}={value}: allowed are 0 to {_MAX_HISTORY}")
-        self._shop = open_shop(str(source), num_products)
-        self._goals = self._shop.goals(goals, price_seed)
-        self._range = self._goals.in_split(split)
-        if source == BUILT_IN:
-            warn_once(_describe_built_in_shop())
-        elif goals == "human" and len(self._range) < _FEW_GOALS and source == PUBLISHED:
-            warn_text_once(
-                f"WebShop-1000 has only {len(self._range)} human goals in the split `{split}`. "
-                "For thousands of tasks, add goals=synthetic"
-            )
+        goals = goals or usual_goals(source)
+        self._source, self._price_seed = str(source), price_seed
+        self._task_source = {"source": source, "num_products": num_products, "goals": goals}
+        self._own_tasks = self._tasks = self._open_tasks(self._source, num_products, goals)
+        self._range = self._tasks.goals.in_split(split)
         self.weighs_tasks = draw == "faithful"
-        self._sums = np.cumsum(self._goals.weights(self._range)) if draw == "faithful" else None
+        self._sums = (
+            np.cumsum(self._tasks.goals.weights(self._range)) if draw == "faithful" else None
+        )
         self.task_range = self._range if draw == "uniform" else None
-        self._name = f"webshop/{self._shop.name}/{goals}"
-        self._identity = f"{self._shop.fingerprint}/{goals}/{price_seed}"
         self._mode: ObservationMode = observation_mode
         self._show_attributes = show_attributes
         self._history = (num_prev_obs, num_prev_actions)
@@ -136,7 +149,7 @@ class WebShopEnv(TextEnv):
         """Return the oracle's next action; it knows which product the goal is about."""
         if self._outcome is None or self._outcome.terminated:
             return None
-        return oracle_action(self._session, self._shop, self._goal)
+        return oracle_action(self._session, self._tasks.shop, self._goal)
 
     def teacher_action(self) -> str | None:
         """Return the next action of a shopper who only reads what the pages show."""
@@ -160,8 +173,9 @@ class WebShopEnv(TextEnv):
         return self._session.state.url
 
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
+        self._tasks = self._own_tasks
         self._session = self._new_session(self._choose(seed, options))
-        self._task_id = f"{self._name}/{self._index}"
+        self._task_id = f"{self._tasks.name}/{self._index}"
         self._max_score = 1.0
         self._instruction = f"{_RULES}\nInstruction: {self._goal.instruction_text}"
         observation = self._session.observe(self._mode)
@@ -191,7 +205,7 @@ class WebShopEnv(TextEnv):
 
     def _save(self) -> bytes:
         state = {
-            "identity": self._identity,
+            "identity": self._tasks.identity,
             "index": self._index,
             "session": self._session.save(),
             "observations": self._past_observations,
@@ -201,39 +215,52 @@ class WebShopEnv(TextEnv):
 
     def _load(self, engine: bytes, header: Mapping[str, Any]) -> None:
         state = json.loads(engine)
-        if not self._can_restore(state["identity"], state["index"], header):
+        tasks = self._find_tasks(header["task_id"])
+        if not tasks.has_snapshot(state["identity"], state["index"], header):
             raise EnvError(
                 f"this snapshot is of another shop or price seed ({state['identity']}); this "
-                f"environment has {self._identity}: make it with the same source, num_products, "
-                "goals and price_seed"
+                f"environment has {self._own_tasks.identity}: make it with the same source, "
+                "num_products, goals and price_seed"
             )
+        self._tasks = tasks
         self._session = self._new_session(state["index"])
         self._session.load(state["session"])
         self._past_observations = state["observations"]
         self._past_actions = state["actions"]
 
-    def _can_restore(self, identity: str, index: int, header: Mapping[str, Any]) -> bool:
-        if identity == self._identity:
-            return True
-        if index >= len(self._goals):
-            return False
-        task_id, goal = f"{self._name}/{index}", self._goals[index].instruction_text
-        return is_same_shop_task(header, identity, self._identity, task_id, goal)
+    def _open_tasks(self, source: str, num_products: int | None, kind: GoalKind) -> _Tasks:
+        shop = open_shop(source, num_products)
+        return _Tasks(
+            shop=shop,
+            goals=shop.goals(kind, self._price_seed),
+            name=f"webshop/{shop.name}/{kind}",
+            identity=f"{shop.fingerprint}/{kind}/{self._price_seed}",
+        )
+
+    def _find_tasks(self, task_id: str) -> _Tasks:
+        """Return the tasks of a snapshot. The default shop also restores those of pz's own."""
+        if self._source != PUBLISHED or task_id.startswith(f"{self._own_tasks.name}/"):
+            return self._own_tasks
+        _, shop, goals, _ = task_id.split("/")
+        kind = cast(GoalKind, goals)
+        if size := re.fullmatch(rf"{BUILT_IN}-(\d+)", shop):
+            return self._open_tasks(BUILT_IN, int(size[1]), kind)
+        return self._open_tasks(PUBLISHED, None, kind)
 
     def _choose(self, seed: int, options: Mapping[str, Any]) -> int:
         if options.get("index") is not None:
-            return task_index(options, len(self._goals))
+            return task_index(options, len(self._tasks.goals))
         assert self._sums is not None  # else the seed has chosen an index
         return self._range[draw_like_original(self._sums, random.Random(seed))]
 
     def _new_session(self, index: int) -> Session:
         self._index = index
-        self._goal = self._goals[index]
+        self._goal = self._tasks.goals[index]
         return Session(
-            self._shop,
+            self._tasks.shop,
             self._goal,
             str(index),
-            self._goals.prices,
+            self._tasks.goals.prices,
             show_attributes=self._show_attributes,
         )
 
@@ -273,5 +300,5 @@ class WebShopEnv(TextEnv):
             "page": self._session.state.kind,
             "goal": self._goal.instruction_text,
             "has_search_bar": self._session.page.has_search_bar,
-            "nouns": self._shop.nouns,
+            "nouns": self._tasks.shop.nouns,
         }

@@ -32,6 +32,7 @@ from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import check_output
 from pz_envs.webshop import catalogue
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
+from pz_envs.webshop.goals import GoalKind
 from pz_envs.webshop.layout import VERSION, is_folder, open_folder
 from pz_envs.webshop.products import Product, Row, clean_products, pack_product
 from pz_envs.webshop.shop import Shop, build_shop, deletion_advice, shop_cache
@@ -102,6 +103,11 @@ def open_shop(source: str, num_products: int | None) -> Shop:
     return _cached_shop(name, (*_versions(files), num_products), build)
 
 
+def usual_goals(source: str) -> GoalKind:
+    """Return the kind of goals that a shop plays by default; WebShop-1000 has 13 human ones."""
+    return "synthetic" if source == PUBLISHED else "human"
+
+
 def _is_full_shop(folder: Path) -> bool:
     """Return whether a folder holds WebShop's full shop, imported or as the original's files."""
     try:
@@ -155,7 +161,8 @@ def _open_published(source: str, num_products: int | None) -> Shop:
     if absent := [file.name for file in dataset.files if file.name not in here]:
         raise DataError(
             f"{dataset.folder}/{absent[0]} is not here. Get it: pz-envs data get {dataset.name}   "
-            "Or set PZ_DATA, pass source= a folder with WebShop's files, or use source='builtin'"
+            "Or set PZ_DATA, pass source= a folder with WebShop's files, or play a generated "
+            "shop: source=builtin"
         )
     items, attributes, people = (here[file.name] for file in dataset.files)
     files = (items, attributes, people, titles)

@@ -293,6 +293,7 @@ def test_doctor_looks_at_packages_space_and_data(here, capsys):
 
 def test_doctor_says_how_to_get_a_missing_family(here, capsys, monkeypatch):
     monkeypatch.setattr("pz_envs.catalog.missing", lambda row: f"get {row.family}")
+    monkeypatch.setattr("pz_bench.commands.doctor.missing_for", lambda row: f"get {row.family}")
     assert main(["doctor", "--quick"]) == 0
     lines = [line for line in capsys.readouterr().out.splitlines() if "playable" in line]
     assert len(lines) > 10

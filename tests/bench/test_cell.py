@@ -165,13 +165,13 @@ def test_other_questions_and_other_games_are_another_cell(monkeypatch, tmp_path)
         return CellSpec(algorithm="random", env=env).id
 
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
-    generated = identifier("pz/ALFWorld-v0")
+    absent = identifier("pz/ALFWorld-v0")
     (tmp_path / "alfworld").mkdir()
     archive = tmp_path / "alfworld" / "games_valid_seen.tar.xz"
     archive.write_bytes(b"some games")
     published = identifier("pz/ALFWorld-v0")
     archive.write_bytes(b"other games")
-    assert len({generated, published, identifier("pz/ALFWorld-v0")}) == 3
+    assert len({absent, published, identifier("pz/ALFWorld-v0")}) == 3
     (tmp_path / "math").mkdir()
     questions = tmp_path / "math" / "aime24.jsonl"
     questions.write_text("one")
@@ -233,7 +233,8 @@ def test_published_files_that_an_argument_asks_for_are_in_the_id(monkeypatch, tm
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / file).write_text("content")
         assert len(names_of(env, **kwargs)) == len(before) + 1, file
-        assert names_of(env) == []
+        generated = {"source": "builtin"} if env == "pz/WebShop-v0" else {}
+        assert names_of(env, **generated) == []
 
 
 def test_what_training_plays_beside_it_is_in_the_id(tmp_path):

@@ -213,7 +213,7 @@ def test_plan_names_all_missing_data_in_one_command(tmp_path, monkeypatch, capsy
     printed = capsys.readouterr()
     assert "pz-envs data get alfworld webshop countdown boxoban\n" in printed.err
     states = [cell["state"] for cell in json.loads(printed.out)["cells"]]
-    assert states == ["owed", "not_run", "owed", "not_run", "not_run"]
+    assert states == ["not_run", "not_run", "owed", "not_run", "not_run"]
 
 
 def test_zork_release_is_in_the_id_by_its_story(tmp_path, monkeypatch):

@@ -101,17 +101,18 @@ def test_view_in_an_empty_folder_names_the_first_command(capsys):
 
 def test_a_stand_in_has_its_own_name_wherever_cells_are_listed(capsys, no_pages):
     words = ["-a", "random", "-e", "pz/ALFWorld-v0", "-n", "1", "--set", "max_turns=1"]
+    words += ["--set", "env_kwargs.source=generated"]
     for command in (["plan", *words], ["run", *words], ["status"], ["view"]):
         assert main(command) == 0
         out = capsys.readouterr().out
         assert "random on Generated households" in out
         assert "random on pz/ALFWorld-v0" not in out
     assert main(["doctor", "--quick"]) == 0
-    assert "pz/ALFWorld-v0 is played as `Generated households`" in capsys.readouterr().out
+    assert "pz/ALFWorld-v0: The data set alfworld is not here" in capsys.readouterr().out
 
 
-def test_a_panel_is_not_played_on_a_stand_in(capsys):
-    with pytest.raises(DataError, match="would play `Generated households`"):
+def test_a_panel_is_not_played_without_its_data(capsys):
+    with pytest.raises(DataError, match="pz-envs data get alfworld"):
         next(panel.list_tasks(panel.read_panel("alfworld")))
     assert main(["panel", "alfworld"]) == 0
     out, err = capsys.readouterr()

@@ -96,7 +96,7 @@ def test_labels_name_rows_and_columns_and_decide_which_cells_are_one(cell):
 
 def test_a_stand_in_that_has_not_been_played_has_its_own_name(cell):
     waiting = [
-        cell("random", 0, SHOP).spec,
+        cell("random", 0, SHOP, env_kwargs={"source": "builtin"}).spec,
         cell("random", 0, "pz/ALFWorld-v0", env_kwargs={"source": "generated"}).spec,
     ]
     board = report.build([cell("random", 1)], "s", unselected=waiting)

@@ -170,7 +170,11 @@ def test_a_planner_shows_how_often_it_searched(play):
 
 @pytest.mark.parametrize(
     ("arguments", "is_seen"),
-    [({"size": 5}, True), ({"size": 5, "split_by": "room"}, False), ({"size": 9}, False)],
+    [
+        ({"size": 5, "split_by": "position"}, True),
+        ({"size": 5}, False),
+        ({"size": 9, "split_by": "position"}, False),
+    ],
 )
 def test_small_sokoban_levels_split_by_position_are_training_data(make_cell, arguments, is_seen):
     cells = [

@@ -11,6 +11,7 @@ from tokenizers import Tokenizer
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
 from pz_envs import catalog
+from pz_envs._fetching import missing_for
 from pz_envs.demos import play_demo
 
 RL_CELLS = (cell for cell in expand(load_matrix("laptop", ["seeds=[0]"])) if cell.sft)
@@ -23,7 +24,7 @@ CELLS = list({cell.env: cell for cell in RL_CELLS}.values())
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("cell", CELLS, ids=lambda cell: cell.env)
 def test_the_teachers_commands_fit_into_a_reply(cell):
-    if reason := catalog.missing(catalog.find(cell.env)):
+    if reason := missing_for(catalog.find(cell.env), cell.env_kwargs):
         pytest.skip(reason)
     file = try_to_load_from_cache("HuggingFaceTB/SmolLM2-135M-Instruct", "tokenizer.json")
     if not isinstance(file, str):

@@ -30,6 +30,7 @@ from pz_bench.report.plots.curves import evaluation_figure
 from pz_bench.runner.protocol_env import make_cell_env
 
 LINE, MATH, ALFWORLD = "pz/NumberLine-v0", "pz/Math-v0", "pz/ALFWorld-v0"
+GENERATED = {"source": "generated"}
 MINE = """
 from pz_agents.algorithms import grpo
 MINE = grpo.GRPO._replace(defaults=grpo.Options(surrogate="reinforce"))
@@ -157,6 +158,7 @@ def test_trained_rows_stand_among_the_published(make_cell):
 def test_training_prompts_equal_the_evaluations():
     """The same weights play the same games in a training step and in the cell's evaluation."""
     overrides = ["max_turns=5", "train.groups_per_step=1", "train.group_size=2"]
+    overrides += ["env_kwargs.source=generated"]
     spec, *_, untrained = select("grpo", models=["mini"], overrides=overrides)
     with closing(Player(training_settings(spec))) as player:
         trained = player.play(1)
@@ -195,7 +197,7 @@ def test_malformed_reply_is_penalized(reply, command, penalty):
         "sources": {"original": None},
     }
     agent = TemplatedAgent(load_model(f"scripted:{reply}"), prompt, 0, 64, bare_commands=True)
-    [episode] = play_held_out(agent, ALFWORLD, 1, limits=Limits(turns=1))
+    [episode] = play_held_out(agent, ALFWORLD, 1, env_kwargs=GENERATED, limits=Limits(turns=1))
     [step] = episode.steps
     assert (step.action, step.valid) == (command, command == "look")
     assert penalize_malformed([episode]) == [penalty]
@@ -215,7 +217,7 @@ def test_quoted_turn_has_the_models_prompt():
             needs_admissible_commands=True,
             act=lambda turns: [agent.quote(t, t.episode.env.expert_action()) for t in turns],
         )
-        return next(iter(play_held_out(expert, ALFWORLD, 1)))
+        return next(iter(play_held_out(expert, ALFWORLD, 1, env_kwargs=GENERATED)))
 
     episode = play(prompt)
     first, second, *_ = episode.steps
@@ -232,6 +234,7 @@ def test_bundled_model_trains_and_gets_its_page(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PZ_OFFLINE", "1")
     words = "run --matrix alfworld-rl --model mini -a grpo --seeds 0 -j 1 -n 8 --set max_turns=3"
+    words += " --set env_kwargs.source=generated"
     assert main([*words.split(), "--set", "leaderboard.stand_ins=true"]) == 0
     trained, _ = store.load_suite(tmp_path / "runs", "alfworld-rl")
     assert trained.train_metrics["steps"] == 2

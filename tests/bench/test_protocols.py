@@ -28,6 +28,7 @@ from pz_bench.report.prose.protocol import paragraph
 from pz_bench.runner.protocol_env import ProtocolRules, make_cell_env
 from pz_bench.runner.protocol_tokens import estimate_tokens
 from pz_envs import catalog
+from pz_envs._fetching import missing_for
 from pz_envs.datasets import find_story
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.jericho._verbatim import InputFilter
@@ -93,12 +94,14 @@ def test_a_game_restarts_until_it_is_won_in_full_and_the_highest_score_counts():
 
 def test_named_tasks_are_played_in_their_order():
     row = {"algorithms": ["random"], "environments": ["pz/ALFWorld-v0"], "tasks": [7, 2]}
+    source = {"source": "generated"}
     (spec,) = expand(load_matrix({"rows": [row]}))
-    env, bare = make_cell_env(spec, {}, False, spec.env), catalog.make_env(spec.env)
+    env = make_cell_env(spec, source, False, spec.env)
+    bare = catalog.make_env(spec.env, purpose="eval", **source)
     played = [env.reset(seed=evaluation_seed(spec.env, n))[0] for n in range(spec.episodes)]
     assert played == [bare.reset(options={"index": index})[0] for index in (7, 2)]
     with pytest.raises(ConfigError, match="names task 999"):
-        make_cell_env(spec.model_copy(update={"tasks": (999,)}), {}, False, spec.env)
+        make_cell_env(spec.model_copy(update={"tasks": (999,)}), source, False, spec.env)
 
 
 @pytest.mark.parametrize(
@@ -358,7 +361,7 @@ def test_a_verbatim_story_prints_what_jericho_does(game):
 @pytest.mark.java
 def test_textworld_express_shows_the_task_once_and_then_bare_answers(tales):
     spec = CellSpec(**next(game for game in tales.games if game.name == "Sorting").settings)
-    if lack := catalog.missing(catalog.find(spec.env)):
+    if lack := missing_for(catalog.find(spec.env), spec.env_kwargs):
         pytest.skip(lack)
     with make_cell_env(spec, spec.env_kwargs, False, spec.env) as env:
         opening, info = env.reset(seed=5)

@@ -38,8 +38,8 @@ def terminal(board):
 @pytest.mark.parametrize(
     ("env", "kwargs", "data", "name"),
     [
-        (ALFWORLD, {}, {}, "Generated households"),
-        (SHOP, {}, {}, "Built-in shop"),
+        (ALFWORLD, {"source": "generated"}, {}, "Generated households"),
+        (SHOP, {"source": "builtin"}, {}, "Built-in shop"),
         (ZORK, {}, {"story": MIT_ZORK1_MD5}, "Zork1 r119"),
         ("pz/Math-v0", {"path": "/data/qa.jsonl"}, {"qa.jsonl": "ab"}, "Math (qa.jsonl)"),
     ],
@@ -57,7 +57,7 @@ def test_a_stand_in_has_its_own_name_and_no_published_figures(make_cell, env, kw
 def test_a_stand_in_and_its_benchmark_are_two_columns_and_are_not_compared(make_cell):
     waiting = replace(make_cell("c.py:C", ALFWORLD, [], status="not_run"), identity={})
     made = [
-        with_data(make_cell("a.py:A", ALFWORLD, [1, 1]), {}),
+        with_data(make_cell("a.py:A", ALFWORLD, [1, 1], env_kwargs={"source": "generated"}), {}),
         with_data(make_cell("b.py:B", ALFWORLD, [1, 0], max_turns=50), GAMES),
     ]
     board = report.build([*made, waiting], "s")

@@ -314,7 +314,14 @@ def test_cells_without_a_model_share_a_process_unless_one_crashes_or_hangs(tmp_p
 
 @pytest.mark.slow
 def test_each_cell_of_a_shared_process_stores_its_stand_in(tmp_path):
-    values = {"algorithm": "random", "env": "pz/WebShop-v0", "episodes": 1, "max_turns": 1}
+    (tmp_path / "game.py").write_text(
+        "from pz_envs import _editions, make_env\n"
+        "def game():\n"
+        "    _editions.warn_once(_editions.Edition('Other', 'Another release.'))\n"
+        "    return make_env('pz/NumberLine-v0')\n"
+    )
+    env = f"{tmp_path}/game.py:game"
+    values = {"algorithm": "random", "env": env, "episodes": 1, "max_turns": 1}
     specs = [CellSpec(**values, seed=seed) for seed in (0, 1)]
     runner.run_jobs(tmp_path, runner.plan(tmp_path, specs), workers=1)
     assert ["Stand-in" in str(cell.warnings) for cell in store.load(tmp_path)] == [True, True]

@@ -64,10 +64,10 @@ def test_cells_play_as_they_were_trained(no_data):
     assert describe_differences(expand(load_matrix("small-grid"))) is None
 
 
-def test_stand_in_is_left_out(no_data):
+def test_alfworld_without_its_games_is_left_out(no_data):
     lines = list_left_out(Selection(load_matrix("small-grid")), has_fetched=True)
     [line] = [line for line in lines if "ALFWorld" in line]
-    assert line.endswith("pz-envs data get alfworld")
+    assert "pz-envs data get alfworld" in line
 
 
 def test_played_stand_in_is_not_called_left_out(no_data):
@@ -76,8 +76,9 @@ def test_played_stand_in_is_not_called_left_out(no_data):
     assert line.startswith("left out: some rows of pz/ALFWorld-v0")
 
 
-def test_optional_row_plays_a_stand_in_by_default(no_data):
+def test_optional_row_plays_a_stand_in_on_request(no_data):
     row = {"algorithms": ["random"], "environments": ["pz/ALFWorld-v0"], "optional": True}
+    row["env_kwargs"] = {"source": "generated"}
     assert len(expand(load_matrix({"rows": [row]}))) == 1
 
 

@@ -34,7 +34,8 @@ def to_terminal(board):
 
 @pytest.fixture
 def generated(make_cell):
-    return replace(make_cell("a.py:A", "pz/ALFWorld-v0", [1, 0]), column_label="ALFWorld")
+    cell = make_cell("a.py:A", "pz/ALFWorld-v0", [1, 0], env_kwargs={"source": "generated"})
+    return replace(cell, column_label="ALFWorld")
 
 
 @pytest.fixture

@@ -173,7 +173,10 @@ def test_webshop_prompt_shows_pages_from_after_the_instruction():
     prompt = load_matrix("webshop-rl").rows[0].protocol["prompt"] | {"sources": {"original": None}}
     model = load_model("scripted:<think>So.</think><action>Search[shoes]</action>")
     agent = TemplatedAgent(model, prompt, 0, 64, bare_commands=True)
-    shop = {"env_kwargs": {"observation_mode": "text"}, "limits": Limits(turns=2)}
+    shop = {
+        "env_kwargs": {"source": "builtin", "observation_mode": "text"},
+        "limits": Limits(turns=2),
+    }
     [episode] = play_held_out(agent, "pz/WebShop-v0", 1, **shop)
     text = model.decode(episode.steps[1].sample.prompt_ids)
     assert "[Observation 1: ''Search'', Action 1: 'search[shoes]']" in text

@@ -34,11 +34,11 @@ FACTORS = {
         "fixed": {"env_kwargs.fixed": True},
         "mixture": {"envs": ["pz/NumberLine-v0"]},
         "file": {"env": None, "datasets": [{"path": "sums.csv", "split": "both"}]},
-        "alfworld": {"env": "pz/ALFWorld-v0"},
+        "alfworld": {"env": "pz/ALFWorld-v0", "env_kwargs.source": "generated"},
         "countdown": {"env": "pz/Countdown-v0"},
         "math": {"env": "pz/Math-v0", "env_kwargs.level": 1},
         "sokoban": {"env": "pz/Sokoban-v0"},
-        "webshop": {"env": "pz/WebShop-v0"},
+        "webshop": {"env": "pz/WebShop-v0", "env_kwargs.source": "builtin"},
     },
     "model": {
         "random": {"model": "./random-weights"},

@@ -15,6 +15,8 @@ from pz_agents.algorithms.check import check_algorithm
 from pz_agents.sdk import Turn, check_agent, load_agent
 from pz_agents.training.metrics import read_metrics
 from pz_envs import datasets
+from pz_envs._fetching import missing_for
+from pz_envs.catalog import find
 from tests.support.strict_server import Refused, StrictServer
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
@@ -90,7 +92,10 @@ def test_gepa_finds_the_advice_that_a_model_needs(run_example, monkeypatch):
         assert run_example("gepa_prompt.py", **small)["policy"].verdict.learned
 
 
+@pytest.mark.data
 def test_restating_agent_passes_on_a_known_instruction():
+    if lack := missing_for(find("pz/ALFWorld-v0")):
+        pytest.skip(lack)
     restating = runpy.run_path(str(EXAMPLES / "restating_agent.py"))["Restating"]
     agent = restating("random", encoder="spelling", games=30)
     check_agent(agent, "pz/ALFWorld-v0")

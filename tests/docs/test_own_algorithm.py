@@ -20,7 +20,10 @@ from pz_bench.matrix.selection import read_options
 
 ROOT = Path(__file__).parents[2]
 MODELS = {"alfworld-rl": "mini", "webshop-rl": "mini-shop"}
-STAND_IN = {"alfworld-rl": [], "webshop-rl": ["env_kwargs.source=builtin"]}
+STAND_IN = {
+    "alfworld-rl": ["env_kwargs.source=generated", "leaderboard.stand_ins=true"],
+    "webshop-rl": ["env_kwargs.source=builtin"],
+}
 LEVELS = {
     "alfworld-rl": [
         {"task_types": "look_at_obj_in_light"},

@@ -73,7 +73,7 @@ def test_the_arguments_of_foreign_environments_are_those_of_the_code(name: str) 
 
 
 def test_a_table_of_arguments_has_the_default_of_the_id_and_one_sentence() -> None:
-    assert '| `split="valid_seen"` |' in pages.arguments("alfworld")
+    assert '| `split="train"` |' in pages.arguments("alfworld")
     assert "| `max_number=99` | Largest generated number |" in pages.arguments("countdown")
     assert "`dataset=" not in pages.arguments("math")
 

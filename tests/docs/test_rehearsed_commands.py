@@ -12,7 +12,8 @@ from pz_agents.cli import app
 from pz_agents.commands.train_start import choose_run
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.models import fetch_model
-from pz_envs.catalog import find, missing
+from pz_envs._fetching import missing_for
+from pz_envs.catalog import find
 from pz_envs.errors import PzError
 from tests.docs.test_snippets import PAGES, ROOT, command, snippets
 
@@ -40,7 +41,9 @@ def run(name, words):
                     # This trainer looks for its model after `check`, before its first step.
                     fetch_model(chosen.settings.language.model)
                 return (
-                    None if chosen.settings.env == DATA_ENV else missing(find(chosen.settings.env))
+                    None
+                    if chosen.settings.env == DATA_ENV
+                    else missing_for(find(chosen.settings.env), chosen.settings.env_kwargs)
                 )
     except PzError as error:
         return error

@@ -28,7 +28,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from pz_envs.catalog import find, missing
+from pz_envs._fetching import missing_for
+from pz_envs.catalog import find
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")]
@@ -110,7 +111,7 @@ def chosen() -> list[str]:
 @pytest.mark.parametrize("page", chosen())
 def test_the_snippets_of_a_page_run_in_order(page: str, tmp_path: Path) -> None:
     for env_id in re.findall(r"<!-- needs (\S+) -->\n\n", (ROOT / page).read_text("utf-8")):
-        why = missing(find(env_id))
+        why = missing_for(find(env_id))
         if why is not None:
             pytest.skip(why)
     environment = {**os.environ, "NO_COLOR": "1", "COLUMNS": "120"}
@@ -125,7 +126,7 @@ def test_the_snippets_of_a_page_run_in_order(page: str, tmp_path: Path) -> None:
     for snippet in snippets(page):
         if snippet.how == "not run":
             continue
-        if snippet.how == "needs" and missing(find(str(snippet.what))) is not None:
+        if snippet.how == "needs" and missing_for(find(str(snippet.what))) is not None:
             continue
         words = command(snippet, tmp_path)
         if words is None:

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from pz_envs.alfworld.env import ALFWorldEnv
-from pz_envs.alfworld.games import load_games, missing_games, open_game
+from pz_envs.alfworld.games import load_games, open_game
 from pz_envs.alfworld.household import TASK_TYPES
 from pz_envs.alfworld.native import NOTHING, Household, World
 from pz_envs.alfworld.parsing import Facts, compile_formula, parse, read_existential
@@ -322,23 +322,26 @@ def test_what_alfworld_download_left_is_found(
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
     monkeypatch.setenv("ALFWORLD_DATA", str(tmp_path))
     (tmp_path / "json_2.1.1").symlink_to(folder)
-    assert missing_games("train") is None
     assert len(ALFWorldEnv(split="train")) == len(ALFWorldEnv(source=str(folder)))
 
 
-def test_without_any_data_generated_games_stand_in_and_say_so(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setenv("PZ_DATA", str(tmp_path))
-    monkeypatch.setenv("ALFWORLD_DATA", str(tmp_path))
-    monkeypatch.setattr("pz_envs._editions._told", set())
+def test_households_are_generated_only_on_request() -> None:
+    with pytest.raises(DataError, match=r"pz-envs data get alfworld .* source=generated"):
+        ALFWorldEnv()
     for split in ("train", "valid_seen", "valid_unseen"):
-        assert missing_games(split) is None  # type: ignore[arg-type]
-        env = ALFWorldEnv(split=split)  # type: ignore[arg-type]
+        env = ALFWorldEnv(split=split, source="generated")  # type: ignore[arg-type]
         _, info = env.reset(seed=3)
         assert info["extra"]["generated"]
         assert info["task_id"].endswith(f"/{split}")
-    assert caplog.text.count("Stand-in: Households that pz generates") == 1
+
+
+def test_snapshot_restores_its_own_source_and_split(folder: Path) -> None:
+    scored = ALFWorldEnv(split="valid_seen", source="generated")
+    observation, info = scored.reset(seed=3)
+    env = ALFWorldEnv(source=str(folder))
+    assert env.restore(scored.snapshot()) == (observation, info)
+    assert env.step("look")[0] == scored.step("look")[0]
+    assert not env.reset(seed=0)[1]["extra"]["generated"]
 
 
 @pytest.mark.data
@@ -483,10 +486,9 @@ def test_missing_games_name_what_is_allowed(
     monkeypatch.setenv("ALFWORLD_DATA", str(tmp_path))
     (tmp_path / "json_2.1.1").symlink_to(folder)  # the train split alone
     with pytest.raises(
-        DataError, match=r"pz-envs data get alfworld .* games_valid_unseen\.tar\.xz"
+        DataError, match=r"pz-envs data get alfworld .*/games_valid_unseen\.tar\.xz"
     ):
         ALFWorldEnv(split="valid_unseen")
-    assert "of valid_seen are not here" in (missing_games("valid_seen") or "")
     with pytest.raises(ConfigError, match="Did you mean `valid_seen`"):
         ALFWorldEnv(split="valid-seen")  # type: ignore[arg-type]
 

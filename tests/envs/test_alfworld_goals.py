@@ -64,7 +64,7 @@ every_copy = pytest.mark.parametrize("add", [add_folder, add_archive, add_extrac
 
 
 def list_instructions(**kwargs):
-    env = make_env(ALFWORLD, **HUMAN, **kwargs)
+    env = make_env(ALFWORLD, purpose="eval", **HUMAN, **kwargs)
     return [env.reset(seed=seed, options={"index": 0})[1]["instruction"] for seed in range(20)]
 
 
@@ -80,10 +80,10 @@ def test_only_the_goal_changes(root, engine):
     if engine == "reference":
         pytest.importorskip("fast_downward")
     add_extract(root)
-    plain = make_env(ALFWORLD)
+    plain = make_env(ALFWORLD, purpose="eval")
     start, info = plain.reset(seed=1)
     template = info["instruction"]
-    with closing(make_env(ALFWORLD, engine=engine, **HUMAN)) as env:
+    with closing(make_env(ALFWORLD, purpose="eval", engine=engine, **HUMAN)) as env:
         observation, info = env.reset(seed=1)
         assert info["instruction"] in SHOWN
         assert observation == start.replace(template, info["instruction"])
@@ -96,9 +96,9 @@ def test_only_the_goal_changes(root, engine):
 
 def test_snapshot_and_pickle_keep_the_wording(root):
     add_extract(root)
-    env = make_env(ALFWORLD, **HUMAN)
+    env = make_env(ALFWORLD, purpose="eval", **HUMAN)
     start = env.reset(seed=3)
-    assert make_env(ALFWORLD, **HUMAN).restore(env.snapshot()) == start
+    assert make_env(ALFWORLD, purpose="eval", **HUMAN).restore(env.snapshot()) == start
     assert pickle.loads(pickle.dumps(env)).reset(seed=3) == start
 
 
@@ -113,28 +113,28 @@ def test_source_prefers_its_own_goals(root):
 def test_missing_goals_name_the_download(root):
     assert "data get alfred" in missing_for(catalog.find(ALFWORLD), HUMAN)
     with pytest.raises(DataError, match="data get alfred"):
-        make_env(ALFWORLD, **HUMAN)
+        make_env(ALFWORLD, purpose="eval", **HUMAN)
 
 
 def test_generated_games_never_stand_in(root):
     shutil.rmtree(root / "json_2.1.1")
     assert "data get alfworld" in missing_for(catalog.find(ALFWORLD), HUMAN)
     with pytest.raises(DataError, match="data get alfworld alfred"):
-        make_env(ALFWORLD, **HUMAN)
+        make_env(ALFWORLD, purpose="eval", **HUMAN)
     with pytest.raises(ConfigError, match="has templates"):
-        make_env(ALFWORLD, source="generated", **HUMAN)
+        make_env(ALFWORLD, purpose="eval", source="generated", **HUMAN)
 
 
 def test_unknown_goals_are_refused():
     with pytest.raises(ConfigError, match="template, human"):
-        make_env(ALFWORLD, goals="people")
+        make_env(ALFWORLD, purpose="eval", goals="people")
 
 
 @every_copy
 def test_game_without_a_goal_is_named(root, add):
     add(root, games=GAMES[:1])
     with pytest.raises(DataError, match=f"1 of 2 games, such as {GAMES[1]}"):
-        make_env(ALFWORLD, **HUMAN)
+        make_env(ALFWORLD, purpose="eval", **HUMAN)
 
 
 @every_copy
@@ -142,14 +142,14 @@ def test_cut_file_is_named(root, add):
     path = add(root)
     path.write_bytes(path.read_bytes()[:60])
     with pytest.raises(DataError, match=f"{path.name} cannot be read"):
-        make_env(ALFWORLD, **HUMAN)
+        make_env(ALFWORLD, purpose="eval", **HUMAN)
 
 
 @every_copy
 def test_goal_must_be_text(root, add):
     add(root, [None])
     with pytest.raises(DataError, match="list of texts"):
-        make_env(ALFWORLD, **HUMAN)
+        make_env(ALFWORLD, purpose="eval", **HUMAN)
 
 
 def test_damaged_cache_is_rebuilt(root):
@@ -181,5 +181,5 @@ def test_tables_name_human_goals():
 def test_every_published_game_has_three_goals(split):
     if problem := missing_for(catalog.find(ALFWORLD), HUMAN):
         pytest.skip(problem)
-    env = make_env(ALFWORLD, split=split, **HUMAN)
+    env = make_env(ALFWORLD, purpose="eval", split=split, **HUMAN)
     assert min(map(len, env._human_goals.values())) >= 3

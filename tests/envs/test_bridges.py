@@ -269,7 +269,7 @@ def test_groups_of_cards_tell_the_formula() -> None:
 
 
 def test_groups_of_webshop_tell_what_can_be_clicked_and_the_score() -> None:
-    envs = GroupedEnvs("pz/WebShop-v0", is_train=False)
+    envs = GroupedEnvs("pz/WebShop-v0", is_train=False, source="builtin")
     (page,), (info,) = envs.reset()
     assert page.split(" [SEP] ")[1:3] == ["Instruction:", info["extra"]["goal"]]
     assert info["available_actions"]["has_search_bar"]

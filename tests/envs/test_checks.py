@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import random
 import subprocess
 import sys
 import time
@@ -12,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
 import pytest
 
 from pz_envs import EnvError, Outcome, TextEnv, checks, find, missing
@@ -165,6 +167,21 @@ def test_a_factory_is_checked_but_for_other_processes(kwargs: dict[str, Any]) ->
 def test_a_broken_rule_is_named(broken: Any, rule: str) -> None:
     with pytest.raises(EnvError, match=f"breaks the rule `{rule}`"):
         check_env(broken)
+
+
+@pytest.mark.parametrize("module", [random, np.random])
+def test_global_generator_is_named(module: Any) -> None:
+    class Dice(TextEnv):
+        def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
+            module.seed(seed % 2**31)
+            self._task_id, self._instruction = str(seed), "Roll."
+            return Outcome("A die.", 0.0)
+
+        def _advance(self, command: str) -> Outcome:
+            return Outcome(str(module.random()), 0.0, terminated=True)
+
+    with pytest.raises(EnvError, match=f"uses the global generator of `{module.__name__}`"):
+        check_env(Dice)
 
 
 def test_several_are_checked_at_a_time_and_one_that_cannot_run_is_a_verdict() -> None:

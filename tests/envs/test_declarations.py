@@ -79,6 +79,7 @@ def test_game_declares_its_turn_limit(game, kwargs, turns):
 )
 def test_family_counts_turns_from_arguments(env, kwargs, turns):
     assert find_declared_limit(env, kwargs) == turns
+    assert find_turn_limit(env, kwargs) == (turns or 10)
 
 
 @pytest.mark.parametrize(
@@ -100,5 +101,5 @@ def test_slow_game_is_not_sampled(monkeypatch):
 
 @pytest.mark.parametrize(("draw", "weighs"), [("uniform", False), ("faithful", True)])
 def test_webshop_declares_its_draw(draw, weighs):
-    with closing(make_env("pz/WebShop-v0", draw=draw)) as env:
+    with closing(make_env("pz/WebShop-v0", source="builtin", draw=draw)) as env:
         assert env.weighs_tasks is weighs

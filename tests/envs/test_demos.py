@@ -8,6 +8,7 @@ from pz_envs.catalog import families, find, make_env, missing
 from pz_envs.demos import write_demos
 from pz_envs.errors import DataError
 
+GENERATED = {"ALFWorld": {"source": "generated"}, "WebShop": {"source": "builtin"}}
 CHEAP = [
     "Countdown",
     "ALFWorld",
@@ -81,9 +82,12 @@ def test_trl_learns_from_demonstrations_of_every_family_unchanged(tmp_path):
     files = []
     for name in CHEAP:
         row = find(f"pz/{name}-v0")
+        source = GENERATED.get(name, {})
         if missing(row) is None:
             files.append(str(tmp_path / f"{name}.jsonl"))
-            assert list(write_demos(row.id, 1, tmp_path / f"{name}.jsonl")) == [1]
+            assert list(write_demos(row.id, 1, tmp_path / f"{name}.jsonl", env_kwargs=source)) == [
+                1
+            ]
     assert len(files) >= 5
     arguments = trl.SFTConfig(
         str(tmp_path),

@@ -6,6 +6,7 @@ import importlib.util
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -218,7 +219,6 @@ def archive(server, monkeypatch):
     file = dataset.files[0]._replace(url=server.url, sha256=sha256, size=None)
     served = {"alfworld": dataset._replace(files=(file,))}
     monkeypatch.setattr(datasets, "all_datasets", lambda: served)
-    assert edition_of("pz/ALFWorld-v0").name == "Generated households"
     assert CliRunner().invoke(app, ["data", "get", "alfworld"]).exit_code == 0
 
 
@@ -259,13 +259,12 @@ def test_an_alfworld_cache_without_a_version_is_reused_for_a_source_of_one_split
 @pytest.mark.parametrize(
     ("env_id", "kwargs", "hashes", "name"),
     [
-        ("pz/ALFWorld-v0", {}, {}, "Generated households"),
-        ("pz/ALFWorld-v0", {}, {"train mine.zip": "1"}, "Generated households"),
+        ("pz/ALFWorld-v0", {}, {}, None),
         ("pz/ALFWorld-v0", {"source": "generated"}, {"valid_seen": "1"}, "Generated households"),
         ("pz/ALFWorld-v0", {"source": "/a/b.zip"}, {"b.zip": "1"}, "Households (b.zip)"),
         ("pz/ALFWorld-v0", {}, {"games_valid_seen.tar.xz": "1"}, None),
-        ("pz/WebShop-v0", {}, {}, "Built-in shop"),
-        ("pz/WebShop-v0", {"source": "products_1000"}, {}, "WebShop-1000"),
+        ("pz/WebShop-v0", {"source": "builtin"}, {}, "Built-in shop"),
+        ("pz/WebShop-v0", {}, {}, "WebShop-1000"),
         ("pz/WebShop-v0", {"source": "/gone/mine"}, {"mine": "1"}, "Shop (mine)"),
         ("pz/Zork1-v0", {}, {"story": MIT_SHA256}, "Zork1 r119"),
         ("pz/Zork1-v0", {}, {"story": ZORK.md5}, None),
@@ -293,18 +292,22 @@ def test_the_full_shop_is_no_stand_in(tmp_path):
     assert edition_of("pz/WebShop-v0", {**kwargs, "num_products": 1000}, {}) is not None
 
 
-def test_the_console_names_stand_ins_and_make_warns_once(caplog):
-    for command in ("list", "doctor"):
-        output = CliRunner().invoke(app, [command]).output
-        assert "`Generated households`" in output
-        assert "`Built-in shop`" in output
-        assert "ok       play alfworld" not in output
-    for _ in range(2):
-        gymnasium.make("pz/ALFWorld-v0")
-        gymnasium.make("pz/WebShop-v0", num_products=20, split="all")
-    households_line, shop_line = caplog.messages
-    assert "pz-envs data get alfworld" in households_line
-    assert "not WebShop's full shop" in shop_line
+@pytest.mark.parametrize(("name", "source"), [("ALFWorld", "generated"), ("WebShop", "builtin")])
+def test_benchmark_without_data_names_its_download_and_generated_tasks(name, source):
+    advice = rf"pz-envs data get {name.lower()} .*source={source}"
+    with pytest.raises(DataError, match=advice):
+        gymnasium.make(f"pz/{name}-v0")
+    assert re.search(advice, CliRunner().invoke(app, ["list"]).output)
+    assert f"ok       play {name.lower()}" not in CliRunner().invoke(app, ["doctor"]).output
+    words = ["play", f"pz/{name}-v0", "--set", f"source={source}"]
+    assert CliRunner().invoke(app, words, input="/quit\n").exit_code == 0
+
+
+def test_plain_alfworld_is_the_training_split():
+    env = gymnasium.make("pz/ALFWorld-v0", source="generated")
+    assert env.reset(seed=0)[1]["task_id"].startswith("alfworld/train/")
+    env = pz_envs.make_env("pz/ALFWorld-v0", purpose="eval", source="generated")
+    assert env.reset(seed=0)[1]["task_id"].startswith("alfworld/valid_seen/")
 
 
 def test_one_short_error_names_the_story_its_path_and_the_engine(server, monkeypatch):

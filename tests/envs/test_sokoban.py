@@ -626,3 +626,12 @@ def test_splits_by_room_share_no_walls_and_targets(size):
         rooms.append(set().union(*(forms(env.reset(seed=seed)[0]) for seed in range(40))))
     assert min(map(len, rooms)) >= 12
     assert len(set().union(*rooms)) == sum(map(len, rooms))
+
+
+def test_default_split_holds_out_rooms() -> None:
+    def list_rooms(split: str, seeds: int) -> set[str]:
+        env = SokobanEnv(size=5, boxes=1, min_pushes=1, split=split)
+        empty = str.maketrans("@$+*", "  ..")
+        return {env.reset(seed=seed)[0].translate(empty) for seed in range(seeds)}
+
+    assert list_rooms("train", 100).isdisjoint(list_rooms("test", 20))

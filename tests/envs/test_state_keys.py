@@ -26,7 +26,7 @@ AGAIN = "begin again"
         ("pz/Sokoban-v0", {}, ["up", "hm", "down", "left", "right"], "abbacd"),
         (
             "pz/ALFWorld-v0",
-            {"source": "generated"},
+            {"source": "generated", "split": "valid_seen"},
             ["go to bed 1", "go to cabinet 1", "look", "inventory", "go to bed 1"],
             "abcccb",
         ),
@@ -59,7 +59,7 @@ def test_a_state_keeps_its_key_on_every_way_there(
 
 
 def test_a_chosen_option_is_another_state_of_the_shop_though_the_page_reads_the_same() -> None:
-    env = make_env("pz/WebShop-v0", observation_mode="text", goals="synthetic")
+    env = make_env("pz/WebShop-v0", source="builtin", observation_mode="text", goals="synthetic")
     pages, keys = [env.reset(seed=4)[0]], [env.state_key()]
     while (command := str(env.expert_action())) != "click[buy now]":
         pages.append(env.step(command)[0])
@@ -101,7 +101,7 @@ def test_key_follows_the_walkthrough_of_every_story(name, release):
         ("pz/NumberLine-v0", {}),
         ("pz/Points24-v0", {}),
         ("pz/Sokoban-v0", {}),
-        ("pz/WebShop-v0", {"goals": "synthetic"}),
+        ("pz/WebShop-v0", {"source": "builtin", "goals": "synthetic"}),
         pytest.param("pz/ScienceWorld-FindPlant-v0", {}, marks=pytest.mark.java),
     ],
 )

@@ -12,7 +12,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from pz_envs._records.splits import warn_once
 from pz_envs.checks import check_env
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, EnvError
@@ -208,17 +207,20 @@ def test_the_oracle_buys_what_the_real_goals_ask_for() -> None:
     scores = [_play(env, index, "oracle")["score"] for index in range(0, 6910, 20)]
     assert np.mean(scores) > 0.98
     assert min(scores) > 0.4
-    people = WebShopEnv(source="products_1000", split="all")
+    people = WebShopEnv(source="products_1000", goals="human", split="all")
     assert all(_play(people, index, "oracle")["success"] for index in range(13))
 
 
 @pytest.mark.data
-def test_small_shop_warns_of_its_few_human_goals(caplog) -> None:
+def test_default_shop_has_synthetic_goals_and_restores_a_snapshots_own() -> None:
     _data("products_1000.jsonl.gz")
-    warn_once.cache_clear()
-    WebShopEnv(source="products_1000", split="all")
-    assert "only 13 human goals" in caplog.text
-    assert "goals=synthetic" in caplog.text
+    env = WebShopEnv()
+    for source, size in (("builtin", 60), ("products_1000", None)):
+        other = WebShopEnv(source=source, num_products=size, goals="human")
+        start = other.reset(seed=1)
+        assert env.restore(other.snapshot()) == start
+        assert env.step(SEARCH_PLACEHOLDER) == other.step(SEARCH_PLACEHOLDER)
+        assert env.reset(seed=0)[1]["task_id"].startswith("webshop/products_1000/synthetic/")
 
 
 def _play(env: WebShopEnv, index: int, policy: str) -> dict[str, Any]:
@@ -240,14 +242,16 @@ def _play(env: WebShopEnv, index: int, policy: str) -> dict[str, Any]:
 
 
 def test_the_environment_obeys_the_contract() -> None:
-    report = check_env(WebShopEnv)
+    report = check_env(lambda: WebShopEnv(source="builtin"))
     assert {"going back", "fuzzed replies", "expert", "random action"} <= set(report.passed)
-    check_env(lambda: WebShopEnv(goals="synthetic", num_prev_obs=1, num_prev_actions=2))
+    check_env(
+        lambda: WebShopEnv(source="builtin", goals="synthetic", num_prev_obs=1, num_prev_actions=2)
+    )
 
 
 @pytest.mark.parametrize("kind", ["human", "synthetic"])
 def test_on_the_built_in_catalogue_reading_pays_and_the_oracle_always_succeeds(kind: Any) -> None:
-    env = WebShopEnv(split="all", goals=kind)
+    env = WebShopEnv(source="builtin", split="all", goals=kind)
     means = {
         policy: np.mean([_play(env, index, policy)["score"] for index in range(0, 10_000, 100)])
         for policy in ("random", "rule", "oracle")
@@ -347,14 +351,19 @@ def test_going_back_keeps_or_clears_what_the_original_keeps_or_clears(odd_shop: 
 
 
 def test_the_placeholder_sent_as_it_is_searches_for_the_goal() -> None:
-    env = WebShopEnv()
+    env = WebShopEnv(source="builtin")
     _, info = env.reset(seed=3)
     assert info["admissible_commands"] == (SEARCH_PLACEHOLDER,)
     _, _, _, _, info = env.step(SEARCH_PLACEHOLDER)
     assert info["valid"]
     assert info["extra"]["page"] == "results"
     assert len(info["admissible_commands"]) > 10
-    assert WebShopEnv(admissible_commands=False).reset(seed=3)[1]["admissible_commands"] is None
+    assert (
+        WebShopEnv(source="builtin", admissible_commands=False).reset(seed=3)[1][
+            "admissible_commands"
+        ]
+        is None
+    )
 
 
 def test_history_comes_oldest_first(odd_shop: Path) -> None:
@@ -378,7 +387,7 @@ def test_history_comes_oldest_first(odd_shop: Path) -> None:
 
 
 def test_a_snapshot_continues_elsewhere_and_only_in_the_same_shop() -> None:
-    env = WebShopEnv(goals="synthetic")
+    env = WebShopEnv(source="builtin", goals="synthetic")
     env.reset(seed=11)
     actions = []
     while (action := env.expert_action()) is not None:
@@ -390,14 +399,14 @@ def test_a_snapshot_continues_elsewhere_and_only_in_the_same_shop() -> None:
     env.step(actions[1])
     saved = env.snapshot()
     expected = [env.step(action) for action in actions[2:]]
-    other = WebShopEnv(goals="synthetic", split="test")
+    other = WebShopEnv(source="builtin", goals="synthetic", split="test")
     other.reset(seed=5)
     other.restore(saved)
     assert [other.step(action) for action in actions[2:]] == expected
     for another in (
-        WebShopEnv(),
-        WebShopEnv(goals="synthetic", price_seed=1),
-        WebShopEnv(goals="synthetic", num_products=50),
+        WebShopEnv(source="builtin"),
+        WebShopEnv(source="builtin", goals="synthetic", price_seed=1),
+        WebShopEnv(source="builtin", goals="synthetic", num_products=50),
     ):
         with pytest.raises(EnvError, match="another shop"):
             another.restore(saved)
@@ -506,7 +515,7 @@ def test_the_faithful_draw_never_takes_goal_0() -> None:
     drawn = [draw_like_original(np.array([1.0, 1.0, 4.0]), rng) for _ in range(2000)]
     assert drawn.count(1) + drawn.count(2) == 2000
     assert 400 < drawn.count(1) < 600
-    env = WebShopEnv(num_products=30, split="all", draw="faithful")
+    env = WebShopEnv(source="builtin", num_products=30, split="all", draw="faithful")
     seen = {env.reset(seed=seed)[1]["task_id"] for seed in range(300)}
     assert "webshop/builtin-30/human/0" not in seen
     assert len(seen) == 29
@@ -523,7 +532,10 @@ def test_splits_are_the_official_ranges_and_never_overlap() -> None:
     with pytest.raises(ConfigError, match="600 goals"):
         split_range("fork_test", 600)
     tasks = {
-        split: {WebShopEnv(split=split).reset(seed=seed)[1]["task_id"] for seed in range(80)}
+        split: {
+            WebShopEnv(source="builtin", split=split).reset(seed=seed)[1]["task_id"]
+            for seed in range(80)
+        }
         for split in ("train", "eval", "test")
     }
     assert not tasks["train"] & tasks["eval"]
@@ -543,13 +555,13 @@ def test_splits_are_the_official_ranges_and_never_overlap() -> None:
 )
 def test_a_wrong_argument_is_named(kwargs: dict[str, Any], named: str) -> None:
     with pytest.raises(ConfigError, match=named):
-        WebShopEnv(**kwargs)
+        WebShopEnv(**{"source": "builtin", **kwargs})
 
 
 def test_a_wrong_index_is_named() -> None:
     for index in (-1, 10_000, "3"):
         with pytest.raises(ConfigError, match="0 to 9999"):
-            WebShopEnv().reset(options={"index": index})
+            WebShopEnv(source="builtin").reset(options={"index": index})
 
 
 def test_broken_files_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 
 from pz_envs import datasets, make_env
-from pz_envs._editions import forget_told
 from pz_envs.errors import DataError
 from pz_envs.webshop import catalogue
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
@@ -126,14 +125,3 @@ def test_damaged_part_is_downloaded_again(hub):
     folder.mkdir(parents=True)
     (folder / ".items_shuffle_1000.json.part").write_bytes(b"noise")
     assert (datasets.get("webshop") / "items_shuffle_1000.json").read_bytes() == hub.items
-
-
-@pytest.mark.parametrize(
-    ("name", "source"), [("webshop", "products_1000"), ("webshop-full", "products_full")]
-)
-def test_stand_in_names_the_shop_that_is_here(hub, caplog, name, source):
-    datasets.get(name)
-    forget_told()
-    make_env("pz/WebShop-v0", num_products=20, split="all")
-    assert f"is here: set source={source}" in caplog.text
-    assert "data get" not in caplog.text

@@ -92,7 +92,7 @@ def browser() -> Iterator[_Browser]:
 
 
 def test_a_person_buys_what_the_oracle_buys_by_clicking(browser: _Browser) -> None:
-    env = WebShopEnv(split="all")
+    env = WebShopEnv(source="builtin", split="all")
     env.reset(options={"index": 3})
     page = browser.open("/fixed_3")
     assert page.instruction == env._goal.instruction_text

@@ -38,7 +38,7 @@ class Echo(TextEnv):
     [
         *((f"pz/{name}-v0", {}) for name in ("Countdown", "Math", "Sokoban", "Blackjack")),
         ("pz/ALFWorld-v0", {"source": "generated"}),
-        ("pz/WebShop-v0", {"num_products": 20, "split": "all"}),
+        ("pz/WebShop-v0", {"source": "builtin", "num_products": 20, "split": "all"}),
     ],
 )
 def test_a_misspelt_option_is_ignored_with_a_warning(env_id, kwargs):

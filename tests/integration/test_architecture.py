@@ -123,7 +123,9 @@ def test_a_package_has_few_files_at_its_top(package):
 
 # The files that open stored data. All others know today's format alone.
 MIGRATION_IMPORTERS = {
-    "pz_envs.migrate": "pz_envs/alfworld/env.py pz_envs/datasets.py pz_envs/webshop/env.py",
+    "pz_envs.migrate": """
+        pz_agents/migrate.py pz_envs/alfworld/env.py pz_envs/datasets.py pz_envs/webshop/env.py
+    """,
     "pz_agents.migrate": """
         pz_agents/acting/warm_start/phase.py pz_agents/data/evaluation.py
         pz_agents/planner/policy.py pz_agents/policy_records/play.py

@@ -64,7 +64,7 @@ def play_in_loop(agent, env, env_id):
             marks=pytest.mark.data,
         ),
         ("pz/ALFWorld-v0", {"source": "generated", "task_types": "pick_and_place_simple"}, None),
-        ("pz/WebShop-v0", {}, None),
+        ("pz/WebShop-v0", {"source": "builtin"}, None),
         pytest.param("pz/ScienceWorld-FindNonLivingThing-v0", {}, 8, marks=pytest.mark.java),
         ("pz/Countdown-v0", {"tries": 2}, None),
         ("pz/Math-v0", {"tries": 2}, None),

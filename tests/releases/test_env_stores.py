@@ -29,6 +29,8 @@ def cases(request, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
     stored = json.loads(Path("snapshots.json").read_text())
+    for case in only(stored, "pz/WebShop-v0"):  # the published shop is not here
+        case["kwargs"].setdefault("source", "builtin")
     return [{**case, "snapshot": base64.b64decode(case["snapshot"])} for case in stored]
 
 

@@ -163,7 +163,7 @@ def test_reinforce_with_a_mean_baseline_matches_the_golden_case(golden, batch):
 def test_raft_matches_the_golden_cases(golden, batch, name, id):
     case = golden[id]
     rewards, expected = case["inputs"]["rewards"], case["expected_f64"]
-    chosen = raft.accept(rewards, ["g"] * 3, raft.Options())
+    chosen = raft.accept(rewards, ["g"] * 3, raft.Options(accept=1.0))
     assert chosen.tolist() == golden["raft"]["expected_f64"]["accepted"]
     mask = batch["mask"] & torch.tensor(chosen)[:, None]
     tokens = tokens_of(batch, np.ones(3), mask=mask, totals=totals_of(mask))
@@ -178,7 +178,7 @@ def test_raft_matches_the_golden_cases(golden, batch, name, id):
 
 def test_raft_that_accepts_nothing_matches_the_golden_case(golden, batch):
     case = golden["raft_empty"]
-    assert not raft.accept(case["inputs"]["rewards"], ["g"] * 3, raft.Options()).any()
+    assert not raft.accept(case["inputs"]["rewards"], ["g"] * 3, raft.Options(accept=1.0)).any()
     mask = torch.zeros_like(batch["mask"])
     value = loss_of("raft", tokens_of(batch, np.ones(3), mask=mask, totals=Totals(0.0, 0.0)))
     value.backward()

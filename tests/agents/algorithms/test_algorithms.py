@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from pz_agents.algorithms import ALGORITHMS, dapo, grpo, load_algorithm, opmd, raft
+from pz_agents.algorithms.turns import note_settings
 from pz_agents.config import parse_settings
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.training.settings import TrainSettings, algorithm_options
@@ -143,7 +144,7 @@ def test_opmd_without_tau_refuses_what_needs_it():
 @pytest.mark.parametrize(
     ("rule", "kept"),
     [
-        ({}, {"a/1", "a/2"}),
+        ({"accept": 1.0}, {"a/1", "a/2"}),
         ({"threshold": 0.5}, {"a/0", "a/1", "a/2", "b/1"}),
         ({"rule": "best_of_group"}, {"a/1", "b/1"}),
         ({"rule": "top_frac", "top_frac": 0.5}, {"a/0", "a/1", "a/2"}),
@@ -256,6 +257,26 @@ def test_without_dynamic_sampling_every_task_is_played_once():
 def test_raft_refuses_a_share_that_is_none(share):
     with pytest.raises(ConfigError, match="a share such as 25%"):
         parse_settings(raft.Options, {"accept": share}, "options")
+
+
+@pytest.mark.parametrize(
+    ("max_score", "winner", "noted", "kept"),
+    [
+        (1.0, "a/0", {}, {"a/0"}),
+        (1.0, "", {}, set()),
+        (0.0, "", {}, {"a/1"}),
+        (1.0, "a/0", {"reward_function": "mine.py:pay"}, {"a/1"}),
+    ],
+)
+def test_raft_accepts_wins_or_else_the_best_gain(max_score, winner, noted, kept):
+    rewards = {"a/0": 0.4, "a/1": 0.6, "b/0": 0.0, "b/1": 0.0}
+    played = [
+        note_settings(
+            replace(rollout(reward, key), max_score=max_score, success=key == winner), noted
+        )
+        for key, reward in rewards.items()
+    ]
+    assert set(advantages_by_key(raft.credit(played, raft.Options()).rows)) == kept
 
 
 def test_raft_marks_what_it_will_not_train_on():

@@ -35,18 +35,20 @@ def test_report_on_a_loss_is_readable(model):
     assert (figures["lost_attempts"], figures["retries_per_loss"]) == (4, 1)
 
 
-def test_unreadable_report_gets_a_retry_and_is_not_trained():
-    played = play(mind(reflection="?"), ListedDoors, options=RETRYING)
+@pytest.mark.parametrize("game", [ListedDoors, SavedDoors])
+def test_unreadable_report_gets_a_retry_and_is_not_trained(game):
+    played = play(mind(reflection="?"), game, options=RETRYING)
     assert kinds(played) == {"base": 4, "reflection": 4, "retry": 4}
     figures = figures_of(played)
     assert (figures["retries_per_loss"], figures["reflection_failures"]) == (1, 4)
     assert figures["meta_rows"] == 0
 
 
-def test_game_without_lists_is_played_as_before():
-    played = play(mind(reflection="?"), options=RETRYING)
-    assert kinds(played) == {"base": 4, "fill": 4, "reflection": 4}
-    assert figures_of(played)["retries_per_loss"] == 0
+@pytest.mark.slow
+def test_report_on_a_free_reply_is_readable():
+    agent = ZeroShot(load_model("mini-math"), max_new_tokens=8)
+    figures = figures_of(play(agent=agent, turns=1, options=RETRYING))
+    assert (figures["reflection_failures"], figures["retries_per_loss"]) == (0, 1)
 
 
 def test_reports_on_wins_can_stay_untrained():

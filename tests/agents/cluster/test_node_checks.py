@@ -145,13 +145,15 @@ def test_one_error_names_all_nodes_that_differ(caplog):
 
 
 @pytest.mark.data
-def test_worker_refuses_a_stand_in(tmp_path, monkeypatch):
+def test_worker_refuses_other_data(tmp_path, monkeypatch):
     settings = TrainSettings(env="pz/Countdown-v0", envs=[{"env": "pz/ALFWorld-v0"}], steps=1)
     expected = {name: fact.value for name, fact in describe_data(list_games(settings)).items()}
     check_data(settings, expected)
     for name in ("PZ_DATA", "PZ_CACHE", "ALFWORLD_DATA"):
         monkeypatch.setenv(name, str(tmp_path))
-    with pytest.raises(DataError, match=r"stand-in for a worker .*pz-envs data get alfworld"):
+    (tmp_path / "alfworld").mkdir()
+    (tmp_path / "alfworld" / "games_train.tar.xz").write_bytes(b"other games")
+    with pytest.raises(DataError, match=r"for a worker .*pz-envs data get alfworld"):
         check_data(settings, expected)
 
 

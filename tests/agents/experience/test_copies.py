@@ -170,6 +170,10 @@ def test_run_names_a_lost_attribute():
         (np.ones(3), torch.ones(3), False),
         (torch.nn.Linear(2, 2), torch.nn.Linear(2, 2), True),
         (random.Random(0), random.Random(1), True),
+        (np.random.RandomState(0), np.random.RandomState(1), True),
+        (np.random.RandomState(0), np.random.RandomState(0), False),
+        (torch.Generator().manual_seed(0), torch.Generator().manual_seed(1), True),
+        (iter([1, 2]), iter([2]), True),
         (float("nan"), float("nan"), False),
     ],
 )

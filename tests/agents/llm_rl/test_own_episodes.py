@@ -1,13 +1,13 @@
 """A user's algorithm that replays episodes, branches from them, or draws random numbers."""
 
 import contextlib
-import logging
 from dataclasses import replace
 
 import pytest
 
 from pz_agents.algorithms.check import check_algorithm
 from pz_agents.algorithms.rows import rows_of
+from pz_agents.errors import AlgorithmError
 from pz_agents.llm_rl.collector import Player
 from pz_agents.rollout import Resume
 from pz_agents.rollout.store import decode, encode
@@ -123,18 +123,16 @@ def test_global_draws_are_the_same_after_a_resume(run):
     assert whole[0]["run"] == 7
 
 
-def test_program_that_changes_its_state_is_warned(run, caplog, tmp_path):
-    with caplog.at_level(logging.WARNING):
+def test_program_that_changes_its_state_is_refused(run, tmp_path):
+    with pytest.raises(AlgorithmError, match="the program changed `rng`"):
         run("SAMPLER", steps=1)
-    assert "the program changed `rng`" in caplog.text
-    with pytest.warns(UserWarning, match="the program changed `rng`"):
+    with pytest.raises(AlgorithmError, match="the program changed `rng`"):
         check_algorithm(f"{tmp_path}/mine.py:SAMPLER")
 
 
-def test_state_that_loses_a_late_change_is_warned(run, caplog):
-    with caplog.at_level(logging.WARNING):
+def test_state_that_loses_a_late_change_is_refused(run):
+    with pytest.raises(AlgorithmError, match="`learn` changed `late`"):
         run("REPLAY", steps=3)
-    assert "`learn` changed `late`" in caplog.text
 
 
 @pytest.mark.parametrize("turn", [0, 1, 2])

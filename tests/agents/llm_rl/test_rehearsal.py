@@ -82,7 +82,10 @@ def test_a_sound_run_prefers_its_wins(lab, algorithm):
     ("fault", "named"),
     [
         ({"env_kwargs": {"listed": 600}}, "lists up to 600 commands.*overflow the context"),
-        ({"algorithm": "raft", "env_kwargs": {"pay": 0.46}}, "raft does not prefer a win.* 0.92"),
+        (
+            {"algorithm": "raft", "env_kwargs": {"pay": 0.46}, "options": {"accept": 1.0}},
+            "raft does not prefer a win.* 0.92",
+        ),
         ({"algorithm": "opmd-reweight", "env_kwargs": {"pay": 0.46}}, "`success_advantage`"),
         ({"env_kwargs": {"fatal": -1.5}}, "Nonsense earns 0, .* -1"),
         ({"runtime": "ray", "workers": 4}, "takes 4 CPUs .* has 3"),
@@ -114,7 +117,8 @@ def test_the_tokens_are_those_of_a_real_run():
 
 
 def test_tokens_that_depend_on_the_player_are_given_as_a_range(lab):
-    shop = rehearse(lab | {"env": "pz/WebShop-v0", "groups_per_step": 1, "group_size": 4})
+    game = {"env": "pz/WebShop-v0", "env_kwargs": {"source": "builtin"}}
+    shop = rehearse(lab | game | {"groups_per_step": 1, "group_size": 4})
     found = re.search(r"adds ([\d,]+) to ([\d,]+) prompt tokens", " ".join(shop.notes))
     least, most = (int(count.replace(",", "")) for count in found.groups())
     assert least < shop.tokens.later < most
@@ -159,7 +163,9 @@ def test_a_matrix_is_planned_with_the_measured_tokens(lab, tmp_path, capsys):
     assert [bool(cell["rehearsal"]["tokens"]) for cell in measured] == [True, True, False]
     assert sum(measured[0]["learner_bytes"].values()) > sum(assumed[0]["learner_bytes"].values())
     assert measured[1]["prompt_tokens"] > 3 * assumed[1]["prompt_tokens"]
-    code, cells = plan(*options, "--set", "env_kwargs.pay=0.4")
+    code, cells = plan(
+        *options, "--set", "env_kwargs.pay=0.4", "--set", "train.options.accept=1.0", "-a", "raft"
+    )
     assert code == 2
     assert cells[0]["rehearsal"]["problems"][0]["mend"] == "--set train.options.accept=success"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import math
 from dataclasses import replace
@@ -291,7 +292,7 @@ def test_a_function_that_never_pays_is_named_and_then_stops_the_run(policy, capl
 
 
 @pytest.mark.parametrize(
-    ("facts", "warns"),
+    ("facts", "is_refused"),
     [
         ({"reward": 1.0, "max_score": 0.0}, True),
         ({"score": 2.0, "max_score": 2.0}, True),
@@ -299,10 +300,11 @@ def test_a_function_that_never_pays_is_named_and_then_stops_the_run(policy, capl
         ({"reward": 1.0, "max_score": 0.0, "success": True}, False),
     ],
 )
-def test_r3l_warns_of_a_game_that_reports_no_win(policy, caplog, facts, warns):
+def test_r3l_refuses_a_game_that_reports_no_win(policy, facts, is_refused):
     played = replace(episode(policy, ["a"]), **{"success": False} | facts)
-    RewardSigns().check_wins([played], "r3l")
-    assert ("r3l learns from wins" in caplog.text) == warns
+    refusal = pytest.raises(ConfigError, match="r3l learns from wins")
+    with refusal if is_refused else contextlib.nullcontext():
+        RewardSigns().check_wins([played], "r3l")
 
 
 def test_an_asynchronous_function_keeps_its_loop_also_inside_a_notebooks():

@@ -8,7 +8,7 @@ from stopping import check_resuming
 
 import pz_agents
 import pz_bench
-from pz_agents.errors import AgentError
+from pz_agents.errors import AgentError, AlgorithmError
 from pz_agents.llm_rl.modes import explore, train_both
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
@@ -42,7 +42,6 @@ class Level:
 def program(context, tasks):
     notes = {"level": len(context.state.seeds), "step": context.step}
     tasks = [replace(task, env_seed=task.env_seed + sum(context.state.seeds) % 7) for task in tasks]
-    context.state.seeds.append(0)  # dropped
     for item in single(context, tasks):
         yield replace(item, steps=tuple(replace(s, notes=s.notes | notes) for s in item.steps))
 
@@ -177,14 +176,13 @@ def test_failed_learn_keeps_the_last_state(settings, tmp_path):
     assert len(read_state(tmp_path / "run").split()) == 2
 
 
-def test_run_warns_of_a_lost_attribute(settings, tmp_path, caplog):
+def test_run_refuses_a_lost_attribute(settings, tmp_path):
     lossy = CURRICULUM.replace(
         "        self.seeds += [", "        self.lost = 1\n        self.seeds += ["
     )
     (tmp_path / "mine.py").write_text(lossy)
-    with caplog.at_level(logging.WARNING):
+    with pytest.raises(AlgorithmError, match="the state Level: `learn` changed `lost`"):
         train(settings(steps=1), tmp_path / "run")
-    assert "the state Level: `learn` changed `lost`" in caplog.text
 
 
 @pytest.mark.parametrize("algorithm", ["grpo", "sft"])

@@ -278,7 +278,7 @@ def test_a_list_is_left_alone_unless_proposals_are_asked_for():
 
 
 def test_in_the_shop_only_queries_are_proposed():
-    with make_env("pz/WebShop-v0", admissible_commands=True) as shop:
+    with make_env("pz/WebShop-v0", source="builtin", admissible_commands=True) as shop:
         assert Player(shop, ["search[red shoes]"]).play() is None
         player = Player(shop, ["search[red shoes]", "click[buy now]"], propose="blanks")
         offer = player.play()

@@ -68,7 +68,8 @@ def test_an_invalid_action_gets_feedback_and_a_malformed_one_costs_once(
 
 @pytest.mark.parametrize("env", ["pz/FrozenLake-v0", "pz/WebShop-v0"])
 def test_any_model_thinks_and_then_writes_a_listed_command(babbler, env):
-    for episode in play(babbler, env=env, choose="think", max_new_tokens=192, max_turns=1):
+    game = {"env": env} | ({"env_kwargs": {"source": "builtin"}} if "WebShop" in env else {})
+    for episode in play(babbler, **game, choose="think", max_new_tokens=192, max_turns=1):
         (step,) = episode.steps
         assert step.action.startswith("<think>")
         assert "<query>" not in step.action

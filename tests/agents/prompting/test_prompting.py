@@ -20,7 +20,8 @@ from pz_agents.prompting.conversation import clip, user_text
 from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.rollout.loop import Limits, run_episodes
 from pz_agents.types import Episode, Trajectory, Turn
-from pz_envs import families, make_env, missing, rows
+from pz_envs import families, make_env, rows
+from pz_envs._fetching import missing_for
 from pz_envs.countdown.env import CountdownEnv
 from pz_envs.errors import ConfigError
 
@@ -91,7 +92,7 @@ def _made() -> list[str]:
     """Return the first id of each family that is playable here."""
     found: dict[str, str] = {}
     for row in rows():
-        if row.family not in found and missing(row) is None:
+        if row.family not in found and missing_for(row) is None:
             found[row.family] = row.id
     return list(found.values())
 

@@ -298,8 +298,8 @@ def test_the_examples_are_an_experts_on_other_instances() -> None:
         assert f"{turn.observation}\nReply: <answer>{turn.command}</answer>" in system
 
 
-def _pool(env_id: str, number: int, turns: int = 12):
-    found = expert_examples(find(env_id), turns, commands=False)
+def _pool(env_id: str, number: int, turns: int = 12, **source):
+    found = expert_examples(find(env_id), turns, commands=False, **source)
     return [next(found) for _ in range(number)]
 
 
@@ -309,7 +309,7 @@ def test_the_examples_of_an_environment_are_always_the_same() -> None:
 
 
 def test_an_example_searches_for_what_was_asked_and_not_for_the_hidden_product() -> None:
-    for example in _pool("pz/WebShop-v0", 3):
+    for example in _pool("pz/WebShop-v0", 3, source="builtin"):
         first = example.turns[0]
         assert set(re.findall(r"\w+", first.command)) <= set(
             re.findall(r"\w+", first.observation.lower())

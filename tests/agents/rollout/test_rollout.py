@@ -703,9 +703,10 @@ def test_a_number_that_is_not_finite_fails_its_episode_by_name(kind, words):
     assert f"well-{kind} gave the {words}" in failed.error
 
 
-def test_environments_that_share_a_global_generator_are_named_and_an_agent_is_not(caplog):
+def test_environments_that_share_a_global_generator_are_refused_and_an_agent_is_not():
     pull("none", lambda turn: random.choice(["pull", "rest"]), count=4)
     pull("numpy", count=4, concurrency=1)
-    assert caplog.records == []
-    pull("numpy", count=4)
-    assert "well-numpy uses the global generator of `numpy.random`" in caplog.text
+    with pytest.raises(
+        ConfigError, match=r"well-numpy uses the global generator of `numpy\.random`"
+    ):
+        pull("numpy", count=4)

@@ -139,9 +139,24 @@ def test_vector_games_stay_apart(caplog):
     assert "same task" not in caplog.text
 
 
-def test_vector_on_one_task_warns(caplog):
-    play_vector(Recorder(), [0, 0, 0])
-    assert caplog.text.count("Load an agent for each game") == 1
+def test_vector_on_one_task_is_refused_unless_the_agent_remembers_nothing():
+    with pytest.raises(AgentError, match="Load an agent for each game"):
+        play_vector(Recorder(), [0, 0, 0])
+    play_vector(load_agent("random"), [0, 0, 0])
+
+
+def test_copy_that_begins_later_is_refused():
+    agent, early, late = Recorder(), make_env(LINE), make_env(LINE)
+
+    def wait(env):
+        observation, *_, info = env.step("wait")
+        agent(observation, copy.deepcopy(info))
+
+    agent(*copy.deepcopy(early.reset(seed=0)))
+    wait(early)
+    agent(*copy.deepcopy(late.reset(seed=0)))
+    with pytest.raises(AgentError, match="Load an agent for each game"):
+        wait(early)
 
 
 def test_vector_beyond_the_slots_warns(caplog):

@@ -314,9 +314,9 @@ def test_what_a_reply_is_paid(command, gain, well_formed, paid):
 # Trials.
 
 
-def walked(game, count):
+def walked(game, count, **kwargs):
     """Return a true game's walkthrough as far as ``count`` commands, and the state there."""
-    env = make_env(game, purpose="train", admissible_commands=True)
+    env = make_env(game, purpose="train", admissible_commands=True, **kwargs)
     try:
         seen, info = env.reset(seed=7)
         before = []
@@ -382,10 +382,13 @@ def test_a_command_is_tried_in_the_true_game(game, path, scoring):
     ],
 )
 def test_the_game_says_whether_a_command_was_valid(game, replies, valid):
-    before, seen, info = walked(game, ()) if game != HOUSE else ((), "You are in the cellar.", {})
+    before, seen, info, kwargs = (), "You are in the cellar.", {}, {}
+    if game != HOUSE:
+        kwargs = {"source": "builtin"}
+        before, seen, info = walked(game, (), **kwargs)
     commands = info.get("admissible_commands", ["open red door"])
     model = ScriptedModel(lambda text, seed: f"</think> <answer>{replies[seed]}</answer>")
-    trials = Trials(settings(generate_max_len=64), model)
+    trials = Trials(settings(generate_max_len=64, env=game, env_kwargs=kwargs), model)
     played = trials.play([state_of(game, before, seen, commands, len(replies))])
     trials.close()
     assert [item.steps[0].valid for item in played] == valid
