@@ -36,6 +36,7 @@ SHARED = {"colocate_all": True, "engines": 4, "learner_ranks": 4}
 
 
 def study(preset="qwen2.5-7b", **changes):
+    changes = {"max_new_tokens": 512, **changes}
     return written_out(TrainSettings, preset=f"study,scienceworld,grpo-paper,{preset}", **changes)
 
 

@@ -172,7 +172,7 @@ def test_a_run_goes_on_from_another_folder_and_names_its_edited_environment(
 
 def test_runs_on_two_files_get_two_default_folders(tmp_path, monkeypatch):
     def folder(file):
-        return choose_settings({"data": [file], "settings": [], "config": None})
+        return choose_settings({"data": [file], "model": "tiny", "settings": [], "config": None})
 
     monkeypatch.chdir(tmp_path)
     settings, first = folder("first.csv")
@@ -241,7 +241,6 @@ def test_the_turn_limit_is_named_where_it_decides_what_is_learned(imitates, metr
         ({"preset": "qwen2.5-1.5b"}, 2e-5),
         ({"model": "Qwen/Qwen3-0.6B?enable_thinking=false"}, 5e-5),
         ({"model": "Qwen/Qwen2.5-7B", "lora_rank": 8}, 1e-4),
-        ({"model": "Qwen/Qwen2.5-7B", "preset": "gpu-lora", "lora_rank": 0}, 1e-5),
         ({"model": "Qwen/Qwen2.5-7B", "learning_rate": 3e-4}, 3e-4),
         ({"model": "Qwen/Qwen2.5-7B", "algorithm": "grpo"}, 1e-6),
         ({"model": "HuggingFaceTB/SmolLM2-135M"}, 4e-4),

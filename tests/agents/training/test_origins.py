@@ -60,7 +60,7 @@ def test_why_prints_each_value_with_its_origin():
         ("--from played", "temperature = 0.5 (chosen by pz: the model's play record)"),
         ("--from played", "env = pz/NumberLine-v0 (given by --from)"),
         ("--out played", "group_size = 8 (stored run: "),
-        ("--model tiny --data sums.csv --epochs 1", "steps = 5 (given)"),
+        ("--model tiny --data sums.csv --epochs 1 --set groups_per_step=8", "steps = 5 (given)"),
     ],
 )
 def test_every_kind_of_source_is_named(command, line):

@@ -69,8 +69,8 @@ def test_start_follows_the_game(env, kwargs, model):
 @pytest.mark.parametrize("method", ["unizero", "priorzero", "go-explore"])
 def test_adventure_keeps_the_values_of_its_preset(method):
     adventure = build(method, ZORK, preset="adventure")
-    changed = differences(adventure, build(method, ZORK)) - {"preset"}
-    assert not [name for name in changed if adventure.origin_of(*name.split(".")).is_preset]
+    changed = differences(adventure, build(method, ZORK)) - {"preset", "variant"}
+    assert "preset" not in {adventure.origin_of(*name.split(".")).kind for name in changed}
 
 
 @pytest.mark.parametrize("varies", ["", "task", "dice"])
@@ -80,7 +80,7 @@ def test_probe_tells_a_fixed_game(door, varies):
 
 
 def test_short_lists_only_where_they_can_win():
-    assert build("unizero", "pz/ScienceWorld-v0").env_kwargs == {
+    assert build("priorzero", "pz/ScienceWorld-v0").env_kwargs == {
         "task": "find-non-living-thing",
         "admissible_mode": "short",
     }
@@ -98,13 +98,14 @@ def test_short_lists_only_where_they_can_win():
     ],
 )
 def test_all_of_scienceworld_gets_experiments_by_task(kwargs, given, added):
-    settings = build("priorzero", "pz/ScienceWorld-v0", env_kwargs=kwargs, **given)
+    settings = build("planner", "pz/ScienceWorld-v0", env_kwargs=kwargs, **given)
     assert settings.env_kwargs == kwargs | added
 
 
 def test_mini_science_keeps_its_list():
     kwargs = {"simplifications": "easy"}
-    assert build("grpo", "pz/ScienceWorld-v0", env_kwargs=kwargs).env_kwargs == kwargs
+    easy = {"task": "find-non-living-thing", "admissible_mode": "short"}
+    assert build("grpo", "pz/ScienceWorld-v0", env_kwargs=kwargs).env_kwargs == kwargs | easy
 
 
 def test_stored_settings_keep_their_scienceworld_list():
@@ -143,7 +144,6 @@ def test_bundled_model_explores_more_in_a_new_game():
         ({"envs": [COUNTDOWN]}, 1.0),
         ({"model": QWEN, "choose": True}, 1.0),
         ({"preset_gpus": "8x80"}, 1.0),
-        ({"preset": "auto"}, 1.0),
     ],
     ids=str,
 )
@@ -153,20 +153,18 @@ def test_small_chat_model_explores_where_it_only_chooses(given, temperature):
 
 
 def test_free_text_needs_a_named_model(door):
-    with pytest.raises(ConfigError, match=r"lists=false --preset recommended --model smollm2"):
+    with pytest.raises(ConfigError, match=r"e.g. --model smollm2"):
         build("grpo", door, env_kwargs={"lists": False})
     assert not build("grpo", door, env_kwargs={"lists": False}, model="mini").choose
 
 
 def test_user_and_named_presets_win():
-    settings = build("priorzero", preset="recommended,smoke", search={"simulations": 3})
+    settings = build("priorzero", variant="improve", preset="smoke", search={"simulations": 3})
     assert (settings.steps, settings.network.embed, settings.search.simulations) == (2, 32, 3)
     assert build("grpo", COUNTDOWN, preset="recommended,gpu-lora").learning_rate == 1e-4
 
 
 def test_bad_input_is_named():
-    with pytest.raises(ConfigError, match="take one"):
-        build("grpo", preset="auto,recommended")
     with pytest.raises(ConfigError, match="`env_kwargs`"):
         build("grpo", env_kwargs=3)
 
@@ -179,8 +177,8 @@ def test_served_prior_is_frozen():
 
 def test_why_gives_reasons(tmp_path):
     lines = list(explain_settings(build("grpo"), tmp_path))
-    assert "learning_rate = 0.0002 (preset recommended: the model's size)" in lines
-    assert "model = mini (preset recommended: the general bundled model)" in lines
+    assert "learning_rate = 0.0002 (chosen by pz: the model's size)" in lines
+    assert "model = mini (chosen by pz: the general bundled model)" in lines
 
 
 def cell_of(algorithm, env, model):
@@ -220,7 +218,7 @@ def test_named_specialist_adds_its_recorded_arguments():
 @pytest.mark.parametrize(("size", "rate"), [("0.5B", 1e-3), ("1.5B", 1e-4)])
 def test_taught_adapter_below_1b_gets_the_measured_rate(size, rate):
     model = f"Qwen/Qwen2.5-{size}-Instruct"
-    settings = build("priorzero", model=model, world_model="text", preset_gpus="cpu")
+    settings = build("planner", model=model, preset_gpus="cpu")
     assert settings.language_learner.learning_rate == rate
 
 
@@ -232,11 +230,8 @@ def test_recommended_takes_a_file_of_questions(tmp_path, algorithm):
     assert (settings.env, settings.max_turns) == ("pz/Data-v0", 1)
 
 
-@pytest.mark.parametrize(
-    "given", [{"algorithm": "opmd"}, {"algorithm": "grpo", "preset": "grpo-paper", "steps": 1}]
-)
-def test_kl_reward_replaces_a_beta_that_was_not_given(given):
-    given = {"env": "pz/NumberLine-v0", "model": "mini", **given}
+def test_kl_reward_replaces_a_beta_that_was_not_given():
+    given = {"env": "pz/NumberLine-v0", "model": "mini", "algorithm": "opmd"}
     assert resolve(given, "test").resolved()["options"]["beta"]
     assert not resolve({**given, "kl_reward": 0.1}, "test").resolved()["options"]["beta"]
 

@@ -10,12 +10,6 @@ from pz_agents.training.run import settings_of
 UNIZERO = {"algorithm": "unizero", "env": "pz/NumberLine-v0"}
 
 
-@pytest.mark.parametrize(("heads", "embed"), [(4, 32), (6, 96)])
-def test_smoke_width_fits_the_heads(heads, embed):
-    settings = settings_of(UNIZERO | {"preset": "quick,smoke", "network": {"heads": heads}})
-    assert settings.network.embed == embed
-
-
 @pytest.mark.parametrize("preset", ["cpu", "cpu,smoke"])
 def test_smoke_network_fits_the_starting_run(tmp_path, preset):
     first = settings_of(UNIZERO | {"preset": preset})

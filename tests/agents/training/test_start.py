@@ -29,7 +29,10 @@ CONFLICTS = [
 
 
 def build(algorithm, **given):
-    return resolve({"algorithm": algorithm, "env": LINE, "preset": "smoke", **given}, "test")
+    plain = {"variant": "plain"} if algorithm == "priorzero" else {}
+    return resolve(
+        {"algorithm": algorithm, "env": LINE, "preset": "smoke", **plain, **given}, "test"
+    )
 
 
 @pytest.mark.parametrize("command", ["plan", "train"])
