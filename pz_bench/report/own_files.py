@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from pz_bench.report._check import read_written
+from pz_envs.errors import ConfigError
 from pz_envs.files import check_output
 
 _SUFFIXES = ("json", "md", "csv", "html", "tex")
@@ -25,6 +26,8 @@ def check_table_files(folder: Path, suite: str, names: Iterable[str] = ()) -> No
         ConfigError: one of these files is there, and no table wrote it.
         NewerFormatError: a later release wrote the table.
     """
+    if folder.is_file():
+        raise ConfigError(f"{folder} is a file. A table needs a folder")
     has_table = {"rows", "comparisons"} <= (read_written(folder / f"{suite}.json") or {}).keys()
 
     def is_own(path: Path) -> bool:

@@ -18,6 +18,7 @@ from pz_agents.llm_rl.collector import Player
 from pz_agents.rollout import Task
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.settings import TrainSettings
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import ConfigError, DataError
 
 pytestmark = pytest.mark.timeout(280)
@@ -161,7 +162,8 @@ def test_a_run_that_began_on_a_whole_file_goes_on_with_it(pz, tmp_path, sums):
     began = pz(f"{command} --set split=train").out
     assert pz(command).out != began
     (tmp_path / "run").mkdir()
-    (tmp_path / "run" / "config.json").write_text(began)
+    stored = {**json.loads(began), FORMAT_KEY: FORMAT_VERSION}
+    (tmp_path / "run" / "config.json").write_text(json.dumps(stored))
     assert pz(command).out == began
 
 
