@@ -158,7 +158,7 @@ def test_a_column_is_named_with_set(pz, key):
 
 
 def test_a_run_that_began_on_a_whole_file_goes_on_with_it(pz, tmp_path, sums):
-    command = f"train --data {sums} --epochs 3 --out run --print-config"
+    command = f"train --data {sums} --model tiny --epochs 3 --out run --print-config"
     began = pz(f"{command} --set split=train").out
     assert pz(command).out != began
     (tmp_path / "run").mkdir()
