@@ -60,8 +60,8 @@ class CellMeter(LoggingMeter):
         Raises:
             ModelError: the cell is stopped.
         """
+        self._check_running()
         if self._allowance is None or not self._allowance.left:
-            self._check_running()
             return contextlib.nullcontext()
         return self._allowance.reserve(self._folder.name, worst, self._find_left)
 

@@ -69,6 +69,16 @@ def test_large_limit_holds_no_request_back(tmp_path):
     assert server.most_open == 16
 
 
+def test_requests_share_a_reservation_only_while_much_is_left(tmp_path):
+    for left, files in ((1000, 1), (10, 3)):
+        with contextlib.ExitStack() as stack:
+            for _ in range(3):
+                open_requests = Reservations(tmp_path, "run", {"run"})
+                stack.enter_context(open_requests.hold(lambda: Amount(1, 1), {"usd": left}.copy))
+            assert len(list(tmp_path.glob("*.open"))) == files
+        assert not list(tmp_path.glob("*.open"))
+
+
 def test_reservation_of_a_killed_process_is_dropped(tmp_path):
     (tmp_path / "run_9.0_9.0_0.open").touch()
     with Reservations(tmp_path, "run", {"run"}).hold(lambda: Amount(5, 5), lambda: {"usd": 10}):
