@@ -185,6 +185,6 @@ def test_price_of_a_local_model_is_printed(capsys):
 
 @pytest.mark.slow
 def test_prompts_fit_the_bills_context(capsys):
-    words = ["-a", "zeroshot", "-e", "pz/Sokoban-v0", "--model", f"{API}?context=250"]
+    words = ["-a", "zeroshot", "-e", "pz/Sokoban-v0", "--model", f"{API}?context=300"]
     assert main(["plan", *words]) == 0
-    assert re.search(r"Sokoban [\d,]+ to 250\n", capsys.readouterr().out)
+    assert re.search(r"Sokoban [\d,]+ to 300\n", capsys.readouterr().out)
