@@ -94,6 +94,8 @@ def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
         return known["algorithm"], "that of the preset"
     if NONE in names or any(known.get(name) for name in ("model", "datasets", "agent")):
         return "grpo", "it trains the model that is named"
+    if not known.get("env"):
+        list_presets(known, "grpo")  # a misspelt one may have been meant to name the game
     games = _list_games(known, "grpo")
     best = "grpo", "the game lists no commands to choose from"
     if is_fixed(games):

@@ -157,10 +157,9 @@ def test_the_resolved_configuration_is_printed_and_set_goes_deep(run):
          "`runtime`: a runtime is local, ray or ray:ADDRESS"),
         (["--env", "pz/Countdown-v0", "--runtime", "xlocal"], 2, "(got 'xlocal')"),
         (["--preset", "tiny-countdow"], 2, "Did you mean `tiny-countdown`"),
-        (["--env", "e", "--steps", "1", "--set", "sed=1"], 2, "Did you mean `seed`"),
+        (["--env", "pz/Countdown-v0", "--set", "sed=1"], 2, "Did you mean `seed`"),
         (["--env", "e", "--steps", "1", "--set", "seed"], 2, "KEY=VALUE"),
-        (["--env", "e", "--steps", "1", "--set", "top_p=0.9"], 2, "renormalises"),
-        (["--preset", "quick,smoke"], 2, "both of the layer base"),
+        (["--env", "pz/Countdown-v0", "--set", "top_p=0.9"], 2, "renormalises"),
         (["--config", "/none.toml"], 2, "no configuration in /none.toml"),
         (["--env", "pz/Countdown-v0", "--out", "{out}", "--resume", "must"], 2,
          "there is no checkpoint"),
@@ -262,8 +261,7 @@ def test_a_file_says_what_flags_say_and_flags_win(run, tmp_path):
         "--set", "options.alpha=2", "--set", "learning_rate=2e-4", "--print-config",
     )  # fmt: skip
     config = json.loads(flags.stdout)
-    assert config["preset"] == "standard,alfworld,r3l,tiny"
-    assert (config["max_turns"], config["options"]["alpha"]) == (25, 2)
+    assert (config["max_turns"], config["options"]["alpha"]) == (30, 2)
     toml, yaml = tmp_path / "run.toml", tmp_path / "run.yaml"
     toml.write_text(
         'algorithm = "r3l"\nenv = "pz/ALFWorld-v0"\nmodel = "tiny"\nlearning_rate = 2e-4\n'

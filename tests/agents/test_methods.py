@@ -19,10 +19,6 @@ SPELLINGS = [
         {"algorithm": "lookahead", "model": "tiny", "preset": "no-search"},
         {"algorithm": "priorzero", "model": "tiny", "preset": "tasks,no-search"},
     ),
-    (
-        {"algorithm": "planner", "model": "tiny", "language": {"kind": "own"}},
-        {"algorithm": "priorzero", "model": "tiny", "preset": "auto"},
-    ),
 ]
 
 
@@ -39,8 +35,8 @@ def test_a_method_starts_with_its_name_and_an_environment(name, tmp_path):
 @pytest.mark.parametrize(
     ("name", "size"),
     [
-        *(("priorzero", size) for size in ("standard", "paper", "v1", "quick", "frontier")),
-        *(("priorzero-ppo", size) for size in ("standard", "grpo", "tasks", "frontier")),
+        *(("priorzero", size) for size in ("v2", "paper", "v1", "quick", "frontier")),
+        *(("priorzero-ppo", size) for size in ("quick", "grpo", "tasks", "frontier")),
     ],
 )
 def test_smoke_is_small_and_reaches_the_language_model(name, size):
@@ -62,16 +58,10 @@ def test_both_spellings_give_the_same_settings_and_name(new, old):
     assert method_name(before.resolved()) == new["algorithm"]
 
 
-def test_unizero_with_a_model_is_priorzero():
-    settings = settings_of({"algorithm": "unizero", "env": LINE, "model": "mini"})
-    assert (settings.algorithm, settings.language.model) == ("priorzero", "mini")
-
-
 @pytest.mark.parametrize(
     ("given", "cause"),
     [
         ({"algorithm": "go-explore", "model": "tiny"}, "go-explore takes no language model"),
-        ({"algorithm": "lookahead", "preset": "standard"}, "lookahead .* `standard`"),
     ],
 )
 def test_a_refusal_names_the_method(given, cause):

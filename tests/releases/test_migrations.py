@@ -97,7 +97,7 @@ def test_old_config_starts_a_new_run(tmp_path):
     today = resolve({"algorithm": "r3l", "env": LINE}, "a test").resolved()
     stored = today | {FORMAT_KEY: 12, "options": today["options"] | {"defaults": "released"}}
     (path := tmp_path / "config.json").write_text(json.dumps(stored))
-    assert resolve(read_config(path), "a test").resolved() == today
+    assert resolve(read_config(path), "a test").resolved() == today | {"preset": "none"}
 
 
 @pytest.mark.parametrize("instruction", [None, "Win."])

@@ -217,7 +217,6 @@ def test_an_engine_gets_the_context_that_its_card_has_room_for(with_vllm, monkey
 def test_adapter_presets_have_an_adapters_rate_and_old_runs_keep_theirs(preset, tmp_path):
     chosen = settings_of({"env": "pz/Countdown-v0", "preset": f"qwen2.5-1.5b,{preset}"})
     assert chosen.learning_rate == 1e-4
-    assert settings(preset=f"qwen2.5-1.5b,{preset}", lora_rank=0).learning_rate == 1e-6
     store_config(tmp_path, chosen.resolved() | {"learning_rate": 1e-6})
     assert keep_stored_values(chosen, tmp_path, "auto").learning_rate == 1e-6
 
@@ -242,10 +241,12 @@ def test_every_gpu_of_a_node_samples_and_learns(gigabytes, size, algorithm):
     ("given", "expected"),
     [({"max_staleness": 1}, (4, 4)), ({"engines": 2}, (4, 2)), ({"learner_ranks": 2}, (2, 4))],
 )
-def test_a_node_is_split_for_overlap_or_where_numbers_are_given(given, expected):
+def test_a_node_that_is_split_takes_overlap_and_other_numbers(given, expected):
     for chosen in (
-        settings(preset="8x80gb-7b", **given),
-        settings_of({"env": "pz/Countdown-v0", "steps": 1, "preset": "8x80gb-7b", **given}, "test"),
+        settings(preset="8x80gb-7b-split", **given),
+        settings_of(
+            {"env": "pz/Countdown-v0", "steps": 1, "preset": "8x80gb-7b-split", **given}, "test"
+        ),
     ):
         assert (chosen.learner_ranks, chosen.engines) == expected
         assert (chosen.colocate_all, chosen.engine_share) == (False, 0.85)

@@ -76,7 +76,7 @@ def test_shapes_have_the_parameters_of_their_models():
 @pytest.mark.parametrize(("size", "ranks"), [("1.5b", 2), ("7b", 4)])
 def test_presets_fit_their_nodes_and_change_no_id(card, size, ranks):
     settings = study(f"qwen2.5-{size},8x{card}gb-{size}")
-    split = study(f"qwen2.5-{size},8x{card}gb-{size}", colocate_all=False)
+    split = study(f"qwen2.5-{size},8x{card}gb-{size}-split")
     for chosen, count in ((settings, 8), (split, ranks)):
         plan = plan_memory(chosen, Machine.parse(f"8x{card}"))
         assert (plan.ranks, plan.gpus, plan.fits_every_row) == (count, 8, True)
