@@ -1,6 +1,6 @@
-"""Writes the stored samples of a release, with the pz that ``python`` imports.
+"""Writes the stored samples of this release.
 
-    PYTHONPATH=CHECKOUT python tests/releases/make_samples.py RELEASE [PART ...]
+    python tests/releases/make_samples.py RELEASE [PART ...]
 
 The parts are `runs`, `envs`, `project` (each a file ``PART-RELEASE.tar.xz`` beside this one) and
 `cells` (the folder ``cells/RELEASE``). RELEASE is ``format-N``; the tests find it by that name.
@@ -22,9 +22,9 @@ import gymnasium
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
+from pz_agents.training._run_files import read_config_json
 from pz_agents.training.run import settings_of, train
 from pz_bench.cli import main as bench
-from pz_envs._formats import FORMAT_VERSION
 
 HERE = Path(__file__).resolve().parent
 AGENT = 'def up(observation, info):\n    return "+"\n'
@@ -57,11 +57,13 @@ FRONTIER = {
     **{"turns_per_step": 20, "max_turns": 5, "eval_episodes": 1, "keep_checkpoints": 1},
     "network": {"embed": 8, "layers": 1, "heads": 2, "buckets": 64},
 }
-RECOMMENDED = {
-    **{"algorithm": "priorzero", "preset": "recommended", "env": "pz/NumberLine-v0", "steps": 2},
-    **{"episodes_per_step": 4, "max_turns": 5, "max_updates": 4, "verdict_episodes": 0},
-    **{"keep_checkpoints": 1, "network": FRONTIER["network"]},
+SHORT = {
+    **{"env": "pz/NumberLine-v0", "steps": 2, "episodes_per_step": 4, "max_turns": 5},
+    **{"verdict_episodes": 0, "keep_checkpoints": 1},
 }
+IMPROVE = SHORT | {"algorithm": "priorzero", "variant": "improve", "max_updates": 4}
+IMPROVE |= {"network": FRONTIER["network"]}
+SMALL_TEXT_MODEL = {"width": 8, "layers": 1, "updates": 2}
 PLANNER = {
     **{
         "algorithm": "planner",
@@ -134,34 +136,22 @@ def pack(name, paths):
 def write_runs(release):
     unpack("runs-bd5dc47.tar.xz")
     runs = {
-        name: json.loads(Path(name, "config.json").read_text())
+        name: read_config_json(Path(name, "config.json")) | {"preset": "none"}
         for name in ("grpo", "ppo-lora", "priorzero")
     }
-    runs["grpo"] |= {"env": "pz/NumberLine-v0", "choose": True}
+    runs["grpo"] |= {"env": "pz/NumberLine-v0", "envs": ["pz/Sokoban-v0"], "choose": True}
     runs["frontier"] = FRONTIER
-    if FORMAT_VERSION >= 3:
-        runs["grpo"] |= {"envs": ["pz/Sokoban-v0"]}
-        runs["tasks"] = FRONTIER | {"preset": "tasks", "eval_episodes": 0}
-    if FORMAT_VERSION >= 6:
-        runs["exploring"] = FRONTIER | {"preset": "exploring", "max_updates": 2}
-    if FORMAT_VERSION >= 7:
-        Path("counter.py").write_text(COUNTER)
-        runs["learn"] = {"algorithm": "learn", "agent": "./counter.py", "env": "pz/NumberLine-v0"}
-        runs["learn"] |= {"steps": 2, "episodes_per_step": 3, "verdict_episodes": 0}
-    if FORMAT_VERSION >= 8:
-        runs["recommended"] = RECOMMENDED | {"model": runs["priorzero"]["language"]["model"]}
-    if FORMAT_VERSION >= 9:
-        runs["warm-latent"] = RECOMMENDED | {"warm_start": {"steps": 3}}
-        runs["warm-text"] = {
-            key: RECOMMENDED[key] for key in RECOMMENDED if key not in ("network", "max_updates")
-        }
-        runs["warm-text"] |= {"episodes_per_step": 5, "width": 8, "layers": 1, "updates": 2}
-    if FORMAT_VERSION >= 11:
-        Path("stateful.py").write_text(STATEFUL)
-        runs["state"] = runs["grpo"] | {"algorithm": "stateful:MINE", "agent": "stateful:Counting"}
-        sys.path.insert(0, "")
-    if FORMAT_VERSION >= 12:
-        runs["muon"] = runs["grpo"] | {"optimizer": "muon", "as_run": True, "verdict_episodes": 4}
+    runs["tasks"] = FRONTIER | {"preset": "tasks", "eval_episodes": 0}
+    runs["exploring"] = FRONTIER | {"preset": "exploring", "max_updates": 2}
+    Path("counter.py").write_text(COUNTER)
+    runs["learn"] = {"algorithm": "learn", "agent": "./counter.py", "env": "pz/NumberLine-v0"}
+    runs["learn"] |= {"steps": 2, "episodes_per_step": 3, "verdict_episodes": 0}
+    runs["recommended"] = IMPROVE | {"model": runs["priorzero"]["language"]["model"]}
+    runs["warm-text"] = SHORT | SMALL_TEXT_MODEL | {"algorithm": "planner", "episodes_per_step": 5}
+    Path("stateful.py").write_text(STATEFUL)
+    runs["state"] = runs["grpo"] | {"algorithm": "stateful:MINE", "agent": "stateful:Counting"}
+    sys.path.insert(0, "")
+    runs["muon"] = runs["grpo"] | {"optimizer": "muon", "verdict_episodes": 4}
     for name, values in runs.items():
         shutil.rmtree(name, ignore_errors=True)
         train(settings_of(values, name), Path(name))

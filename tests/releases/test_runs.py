@@ -45,9 +45,10 @@ STORED = [
     *itertools.product([f"format-{number}" for number in range(6, 14)], ["exploring"]),
     ("format-8", "recommended"),
     *itertools.product(
-        [f"format-{number}" for number in range(9, 14)], ["recommended", "warm-latent", "warm-text"]
+        [f"format-{number}" for number in range(9, 14)], ["recommended", "warm-text"]
     ),
-    ("format-12", "muon"),
+    *itertools.product([f"format-{number}" for number in range(9, 13)], ["warm-latent"]),
+    *itertools.product(["format-12", "format-13"], ["muon"]),
 ]
 LAST = Path("checkpoints/step_000002")
 
