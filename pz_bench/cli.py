@@ -80,7 +80,7 @@ def _read_main_options(
         "run --matrix",
         "run --matrix tales --model openai:NAME@http://localhost:8000/v1",
         "run -a ./my_agent.py:MyAgent -e pz/Countdown-v0 -n 20",
-        "run -a runs/sokoban -a random --as-run",
+        "run -a runs/sokoban -a random",
         "run -a zeroshot --model tiny --data questions.csv",
     )
 )
@@ -121,7 +121,6 @@ def run(
     as_json: options.JsonOption = False,
     data: options.DataOption = None,
     details: options.DetailsOption = False,
-    as_run: options.AsRunOption = False,
     concurrency: ConcurrencyOption = None,
 ) -> None:
     """Measure the pending cells and write the leaderboard.
@@ -144,7 +143,7 @@ def run(
     context.with_resource(assume_gpus(gpus))
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, as_run=as_run,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd,
     )  # fmt: skip
     selection = selection.with_table_episodes(runs)
     chosen = selection.matrix
@@ -195,7 +194,6 @@ def plan(
         str | None,
         typer.Option(metavar="MODEL", help="Rehearse with its tokenizer where one is missing."),
     ] = None,
-    as_run: options.AsRunOption = False,
 ) -> None:
     """Estimate what `run` would measure and what it would cost.
 
@@ -211,7 +209,7 @@ def plan(
     context.with_resource(assume_gpus(gpus))
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price, as_run=as_run,
+        seeds=seeds, overrides=set_, suite=suite, prices=price,
     )  # fmt: skip
     selection = selection.with_table_episodes(runs)
     print_plan(

@@ -80,7 +80,6 @@ class WordGame(TextEnv):
     """A game of one turn. The right command pays 1, and nothing tells which one it was."""
 
     family = "knowledge"
-    weighs_tasks = True
     train_kwargs: ClassVar[Mapping[str, str]] = {"split": "train"}
     eval_kwargs: ClassVar[Mapping[str, str]] = {"split": "test"}
     goal: ClassVar[str]

@@ -26,7 +26,7 @@ def list_advice(env_id: str) -> Iterator[str]:
                 "`default_max_turns` is set only in the object, where it is not read. Make it an "
                 "attribute or a property of the class"
             )
-        if env.task_range is not None or env.weighs_tasks is not None:
+        if env.task_range is not None:
             return
         tasks, deadline = set(), time.monotonic() + _SECONDS
         for number in range(_EPISODES):
@@ -37,6 +37,5 @@ def list_advice(env_id: str) -> Iterator[str]:
             yield (
                 f"{_EPISODES} held-out episodes play only {len(tasks)} different tasks. To play "
                 "each once, set `self.task_range = range(len(tasks))`, and begin the task "
-                '`options["index"]` in `_start`. If some are drawn more often on purpose, set '
-                "`weighs_tasks = True`"
+                '`options["index"]` in `_start`'
             )

@@ -69,7 +69,6 @@ class WrappedEnv(TextEnv):
             "can_snapshot",
             "can_copy",
             "task_range",
-            "weighs_tasks",
         ):
             setattr(self, name, getattr(inner, name))
         vars(self)["fully_observed"] = inner.fully_observed

@@ -243,9 +243,6 @@ class TextEnv(gymnasium.Env[str, str]):
     """Optional: the admissible commands that have a ``<blank>`` for the player to fill in."""
     task_range: Sequence[int] | None = None
     """The indices of the tasks that seeds choose from; None where each seed makes a task."""
-    weighs_tasks: bool | None = None
-    """Whether some tasks are drawn more often on purpose, so that a table counts each draw. With
-    False a task that comes up twice counts once; with None a table tests the draws."""
     default_max_turns: int | None = None
     """The turn limit where the user gives none. If arguments decide it, make it a property."""
     can_copy: bool = True

@@ -10,8 +10,6 @@ A page marks such a place with a comment. This script writes the text between th
     <!-- transcript pz/Countdown-v0 seed=0 -->    an episode of the expert; also turns=8 to show
                                                   so many, player=random, and arguments of the
                                                   environment as name=JSON
-    <!-- changes newest -->                       the newest release's changes for stored cells;
-                                                  also `earlier`, for those of the others
 
 Run ``python tools/pages.py`` after a change; ``--check`` writes nothing and fails if a page is old.
 An environment that cannot be played here (no story file, no Java) keeps its transcript.
@@ -35,7 +33,7 @@ from pz_envs.textenv import TextEnv
 DOCS = Path(__file__).resolve().parents[1] / "docs"
 
 _PLACE = re.compile(
-    r"(<!-- (family|arguments|transcript|changes) ([^>]*?) -->\n)(.*?)(<!-- end -->)", re.DOTALL
+    r"(<!-- (family|arguments|transcript) ([^>]*?) -->\n)(.*?)(<!-- end -->)", re.DOTALL
 )
 _LONGEST_OBSERVATION = 200
 _COMMON_ARGUMENTS = ("admissible_commands", "reply_format", "render_mode")
@@ -48,24 +46,10 @@ def filled(text: str) -> str:
     def write(match: re.Match[str]) -> str:
         head, kind, words, old, end = match.groups()
         writers = {"family": family, "arguments": arguments, "transcript": transcript}
-        new = changes(words) if kind == "changes" else writers[kind](words)
+        new = writers[kind](words)
         return f"{head}{old if new is None else new}{end}"
 
     return _PLACE.sub(write, text)
-
-
-def changes(which: str) -> str:
-    """Return the `newest` or the `earlier` changes for stored cells, as a table."""
-    from pz_bench.cell.changes import CHANGES
-
-    head = "| Cells before | What was wrong | What becomes of them |"
-    lines = ["", head, "|---|---|---|"]
-    newest, *earlier = dict.fromkeys(change.release for change in reversed(CHANGES))
-    for release in {"newest": [newest], "earlier": earlier}[which]:
-        for change in (change for change in CHANGES if change.release == release):
-            text = change.sentence
-            lines.append(f"| {release} | {text[0].upper()}{text[1:]} | {change.effect.value} |")
-    return "\n".join([*lines, "", ""])
 
 
 def family(name: str) -> str:

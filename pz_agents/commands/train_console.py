@@ -210,7 +210,7 @@ def _list_game_steps(settings: Any, run: str, agent: str) -> dict[str, Sequence[
     watch = ["pz-bench", "view", run, *([] if is_found else ["-a", agent])]
     compare = ["pz-bench", "run", "-a", *([run] if is_found else [agent, "--model", run])]
     tools = getattr(settings, "agent_kwargs", {}).get("tools") if agent != "zeroshot" else None
-    flags = ["--as-run"]
+    flags: list[str] = []
     if tools and not find_own_code(str(tools), run):
         flags += ["--set", spell_setting("agent_kwargs.tools", tools)]
     else:  # `--set` would reach this row too

@@ -7,7 +7,7 @@ from typing import Any
 
 from pz_agents.algorithms import TRAINERS
 from pz_agents.policy_records.play import record_of_settings
-from pz_agents.rollout.evaluation import NO_LIMIT, Evaluation
+from pz_agents.rollout.evaluation import Evaluation
 
 
 def evaluation_of_settings(settings: Mapping[str, Any], **game: Any) -> Evaluation:
@@ -24,13 +24,9 @@ def evaluation_of_settings(settings: Mapping[str, Any], **game: Any) -> Evaluati
         "agent_kwargs": settings.get("agent_kwargs"),
         "seed": settings.get("seed"),
     }
-    if settings.get("algorithm") in TRAINERS:  # only the turns end an episode, as in training
-        values |= {"invalid_streak": NO_LIMIT, "repeats": NO_LIMIT}
-    else:
+    if settings.get("algorithm") not in TRAINERS:
         record = record_of_settings(settings)
         values |= {
-            "invalid_streak": settings.get("max_invalid_streak"),
-            "repeats": settings.get("max_repeats"),
             "decoding": record.agent_kwargs(on_file=bool(record.files), evaluation=True),
             "reward_function": settings.get("reward_function") or settings.get("reward_model"),
         }

@@ -85,10 +85,10 @@ class PlayRecord(Settings):
     """Token limit of a reply."""
 
     temperature: float | None = None
-    """Temperature of training, and of the episodes of a table."""
+    """Temperature of training."""
 
     eval_temperature: float | None = None
-    """Temperature of a run's evaluations, and of ``eval``."""
+    """Temperature of a run's evaluations, of ``eval`` and of tables."""
 
     precision: Literal["auto", "float32", "bfloat16"] | None = None
     """Type of matrix products."""
@@ -106,7 +106,7 @@ class PlayRecord(Settings):
     """By a task's id, the best score that training found. The policy ends an episode there."""
 
     has_route: bool = False
-    """It has learned a route by `return_to_states`, so a table takes ``eval_temperature`` too."""
+    """It has learned a route by `return_to_states`."""
 
     def agent_kwargs(self, *, on_file: bool = False, evaluation: bool = False) -> dict[str, Any]:
         """Return the arguments of the agent ``zeroshot`` that the record decides.

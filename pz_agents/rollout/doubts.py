@@ -81,11 +81,14 @@ def _count_empty(step: Step, *, is_stop: bool) -> int:
     return int(step.replies > step.cut_replies == 0 and not step.action.strip())
 
 
-def list_doubts(episodes: Sequence[Counts]) -> list[str]:
-    """Return why the score of these episodes may not measure their model, a clause for each."""
+def list_doubts(episodes: Sequence[Counts], *, counts_invalid: bool = True) -> list[str]:
+    """Return why the score of these episodes may not measure their model, a clause for each.
+
+    Without ``counts_invalid``, whole replies that the game refuses are the model's own fault.
+    """
     lost = [episode for episode in episodes if not episode.success]
     cuts = [cut for episode in lost if (cut := episode.flaws.get("prompts_cut_at"))]
-    net = _describe_nearly_all(episodes)
+    net = _describe_nearly_all(episodes, counts_invalid)
     unanswered = (e for e in lost if e.flaws.get("lost_replies", 0) >= _FEW_REPLIES * e.replies)
     counts = {
         f"the server cut prompts to a context of {max(cuts, default=0):,} tokens": len(cuts),
@@ -104,14 +107,14 @@ def list_doubts(episodes: Sequence[Counts]) -> list[str]:
     return [net, *doubts] if net else doubts
 
 
-def _describe_nearly_all(episodes: Sequence[Counts]) -> str:
+def _describe_nearly_all(episodes: Sequence[Counts], counts_invalid: bool) -> str:
     """Return a clause if nearly all replies are of no use, whatever the cause; else nothing."""
     replies, turns = sum(e.replies for e in episodes), sum(e.turns for e in episodes)
     if not (replies and turns):
         return ""
     cut = sum(episode.cut_replies for episode in episodes) / replies
     empty = sum(episode.flaws.get("empty_replies", 0) for episode in episodes) / replies
-    invalid = sum(episode.invalid for episode in episodes) / turns
+    invalid = sum(episode.invalid for episode in episodes) / turns if counts_invalid else 0.0
     shares = {"cut": cut, "empty": empty, "cut or empty": cut + empty, "invalid": invalid}
     for words, share in shares.items():
         if share >= NEARLY_ALL:

@@ -39,6 +39,9 @@ CLOSE_SECONDS = 5.0
 
 _logger = logging.getLogger(__name__)
 
+NO_LIMIT = 1_000_000
+"""A limit on repeats or on invalid commands that no episode reaches."""
+
 
 @dataclass(frozen=True, slots=True)
 class Limits:
@@ -55,8 +58,8 @@ class Limits:
     turns: int = 100
     tokens: int = 100_000
     seconds: float | None = None
-    invalid_streak: int = 10
-    repeats: int = 20
+    invalid_streak: int = NO_LIMIT
+    repeats: int = NO_LIMIT
 
     def __post_init__(self) -> None:
         for name in ("turns", "tokens", "seconds", "invalid_streak", "repeats"):

@@ -12,11 +12,8 @@ from typing import Any, Literal, NamedTuple
 
 from pz_agents.config import Settings
 from pz_agents.config.differences import compare_settings
-from pz_agents.rollout.episode import Limits
+from pz_agents.rollout.episode import NO_LIMIT, Limits
 from pz_envs.families import short_name
-
-NO_LIMIT = 1_000_000
-"""A limit on repeats or on invalid commands that no episode reaches."""
 
 _DEFAULT = Limits()
 _LOCATIONS = frozenset({"folder", "slots", "agent", "reader", "root_policy"})
@@ -65,8 +62,8 @@ class Evaluation(Settings):
     reward_function: str = ""
     """The function or the reward model that pays the episodes, if any."""
 
-    mean: Literal["episodes", "tasks"] | None = "episodes"
-    """What the score is a mean over. None: a table decides it by the tasks that came up."""
+    mean: Literal["episodes", "tasks"] = "episodes"
+    """What the score is a mean over. Only a stored cell can have `tasks`."""
 
     @property
     def limits(self) -> Limits:

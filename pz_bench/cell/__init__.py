@@ -29,7 +29,6 @@ from pz_bench.cell.spec import mark_own_algorithm as mark_own_algorithm
 from pz_bench.cell.spec import short_model as short_model
 from pz_bench.cell.spec import uses_model as uses_model
 from pz_bench.cell.training import map_settings
-from pz_bench.cell.training import plays_trained_in_program as plays_trained_in_program
 from pz_bench.cell.training import training_settings as training_settings
 from pz_envs.catalog import find
 

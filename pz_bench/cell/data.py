@@ -39,7 +39,7 @@ def normalize_data(
 
     Left out are pz's own code, and files that lay in the folder of an environment which reads none.
     """
-    arguments = [spec.env_kwargs, spec.train.get("env_kwargs", spec.env_kwargs)]
+    arguments = [spec.env_kwargs, spec._training_env_kwargs]
     if spec.train.get("envs"):  # each further game may have its own
         arguments.append({})
     groups: dict[tuple[str, str], dict[str, str]] = {}

@@ -16,7 +16,6 @@ from typing import Any
 from pz_agents.models import change_folder
 from pz_agents.models.transport import drop_transport
 from pz_agents.settings.presets import is_debug_mode
-from pz_bench.cell.changes import find_change
 from pz_bench.cell.contents import map_texts, texts_in
 from pz_bench.cell.data import drop_file_arguments
 from pz_bench.cell.ids import DEFAULT_TASKS, Identity, flatten_settings
@@ -142,9 +141,6 @@ def join_differences(phrases: list[str]) -> str:
 def _describe(key: str, old: str | None, new: str | None) -> str:
     if key in _CHANGED_INPUTS:
         return _CHANGED_INPUTS[key]
-    if key == "corrections":
-        names = sorted({*json.loads(new or "[]")} ^ {*json.loads(old or "[]")})
-        return "; ".join(find_change(name).sentence for name in names)
     section, _, name = key.partition(".")
     if section == "data":
         verb = "is new" if old is None else "is gone" if new is None else "changed"

@@ -28,7 +28,6 @@ from pz_agents.prompting.conversation import NATIVE
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import complete_name, installed_agent
 from pz_agents.training import checkpoint
-from pz_bench.cell.changes import find_corrections
 from pz_bench.cell.contents import (
     PZ_CODE,
     content,
@@ -113,11 +112,10 @@ def identity(spec: Spec) -> dict[str, Any]:
     versions = dict(_versions(spec.env, spec.model is not None, trained))
     if installed is not None and installed.dist is not None:
         versions[installed.dist.name] = installed.dist.version
-    corrections = find_corrections(spec, training_settings(spec) if spec.trains else None)
     command = "" if spec.trained_on else command_of(spec.algorithm, spec.train)
     options = spec.train.get("agent_kwargs", {}) if trained else spec.agent_kwargs
     program_files = command and hash_inputs(command, options)
-    optional = {"corrections": corrections, PROGRAM_FILES: program_files}
+    optional = {PROGRAM_FILES: program_files}
     optional["model_defaults"] = not command and _list_model_defaults(spec)
     optional[DEFAULT_TASKS] = find_family(find(spec.env).family)._default_tasks
     return {name: part for name, part in optional.items() if part} | {
@@ -191,8 +189,7 @@ def _data(spec: Spec, envs: Sequence[str]) -> dict[str, str]:
     trained: dict[str, str] = {}
     for env in envs:
         prefix = "train" if env == spec.env else f"train {env}"
-        env_kwargs = spec.train.get("env_kwargs", spec.env_kwargs)
-        for name, digest in identify(env, env_kwargs).items():
+        for name, digest in identify(env, spec._training_env_kwargs).items():
             if digest not in played.values():
                 trained[f"{prefix} {name}"] = digest
     return played | trained

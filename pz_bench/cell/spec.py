@@ -16,6 +16,7 @@ from pz_agents.config import EpisodeCount, Settings, parse_settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder
 from pz_agents.models.files.folders import folder_label
+from pz_agents.rollout.episode import NO_LIMIT
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import BUILT_IN, agent_names, is_run, needs_model
@@ -42,11 +43,11 @@ class CellSettings(Settings):
     """Wall-clock seconds an episode may take; None: as many as it needs, so that the machine's
     speed decides no score."""
 
-    max_invalid_streak: int = pydantic.Field(default=10, ge=1)
-    """Refused actions in a row that end an episode."""
+    max_invalid_streak: int = pydantic.Field(default=NO_LIMIT, ge=1)
+    """Refused actions in a row that end an episode; the default is no limit."""
 
-    max_repeats: int = pydantic.Field(default=20, ge=1)
-    """Repetitions of one action in one situation that end an episode."""
+    max_repeats: int = pydantic.Field(default=NO_LIMIT, ge=1)
+    """Repetitions of one action in one situation that end an episode; the default is no limit."""
 
     agent_kwargs: Mapping[str, Any] = {}
     """Arguments for the agent's constructor."""
@@ -65,10 +66,6 @@ class CellSettings(Settings):
 
     protocol: Mapping[str, Any] = {}
     """The prompt, restarts and score of the evaluation, in place of pz's own."""
-
-    as_run: bool | None = None
-    """Play a column as the verdicts of its runs were played; limits and `agent_kwargs` that are
-    given stay. None: where a run asks for it, as one of `recommended` does."""
 
     @pydantic.model_validator(mode="before")
     @classmethod
@@ -121,10 +118,10 @@ class Filled:
         limits: of the evaluation, such as ``max_turns``.
         train: training settings, from a row's `presets`, from `auto` or from a built-in matrix.
         presets: the row's `presets`.
-        built_in: the built-in matrix and the number of its row, if all of `train` is that row's.
-        agent_kwargs: the decoding that `as_run` has taken from a run.
-        unwritten: those of `seeds` and `env_kwargs` that the matrix leaves out.
-        replaced: the values that the cell had before a run beside it asked for `as_run`.
+        built_in: names the built-in matrix and its row, if all of `train` is that row's.
+        agent_kwargs: the decoding that it has taken from a run beside it.
+        seed: whether the matrix names no `seeds`.
+        game: names its game as the matrix has written it; empty if no run may add arguments.
     """
 
     limits: Mapping[str, Any] = field(default_factory=dict, compare=False)
@@ -132,8 +129,8 @@ class Filled:
     presets: str = field(default="", compare=False)
     built_in: str = field(default="", compare=False)
     agent_kwargs: Mapping[str, Any] = field(default_factory=dict, compare=False)
-    unwritten: frozenset[str] = field(default=frozenset(), compare=False)
-    replaced: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    seed: bool = field(default=False, compare=False)
+    game: str = field(default="", compare=False)
 
 
 class Spec(CellSettings):
@@ -177,7 +174,7 @@ class Spec(CellSettings):
         absent = [] if self.trained_on else ["trained_on", "best"]
         absent += [
             name
-            for name in ("sft", "own_algorithm", "run_method", "tasks", "protocol", "as_run")
+            for name in ("sft", "own_algorithm", "run_method", "tasks", "protocol")
             if not getattr(self, name)
         ]
         return {key: value for key, value in dump(self).items() if key not in absent}
@@ -245,6 +242,12 @@ class Spec(CellSettings):
         """The agent's arguments without those that pz has filled in."""
         filled = self._filled.agent_kwargs
         return {name: value for name, value in self.agent_kwargs.items() if name not in filled}
+
+    @property
+    def _training_env_kwargs(self) -> dict[str, Any]:
+        """The game's arguments that its training is given. Only `train` can name a split."""
+        scored = {name: value for name, value in self.env_kwargs.items() if name != "split"}
+        return dict(self.train.get("env_kwargs", scored))
 
     @property
     def plays_otherwise(self) -> bool:

@@ -10,8 +10,6 @@ import pydantic
 
 from pz_agents import algorithms
 from pz_agents.policy_records.play import PlayRecord, read_play_record, record_of_settings
-from pz_agents.policy_records.runs import read_run_settings
-from pz_agents.sdk.loading import is_program
 from pz_agents.settings import resolve
 from pz_bench.cell.contents import map_texts
 from pz_bench.cell.spec import Spec, uses_model
@@ -34,7 +32,7 @@ def training_settings(spec: Spec) -> Any:
     decided = decided_settings(spec)
     for key in decided.keys() & spec.train.keys():
         raise ConfigError(f"{spec.title}: `train.{key}` is the cell's own; set it in the row")
-    given = {"env_kwargs": spec.env_kwargs, **spec.train, **decided}
+    given = {"env_kwargs": spec._training_env_kwargs, **spec.train, **decided}
     given.pop(CHOSEN, None)
     if spec._trains_with_prompt:
         prompted = {"prompt": spec.protocol.get("prompt"), "bare_commands": True}
@@ -101,15 +99,6 @@ def decided_settings(spec: Spec) -> dict[str, Any]:
     seed = derive_seed(spec.seed, "after sft") % 2**31 if spec.sft else spec.seed
     decided: dict[str, Any] = {"algorithm": spec.algorithm, "env": spec.env, "seed": seed}
     return decided | ({"model": spec.model} if uses_model(spec.algorithm) else {})
-
-
-def plays_trained_in_program(spec: Spec) -> bool:
-    """Return whether a program takes its sampling from the run that trained its model."""
-    if spec.is_trained or spec.model is None or ":" not in spec.algorithm:
-        return False
-    if {"temperature", "max_new_tokens"} <= spec.agent_kwargs.keys():
-        return False
-    return read_run_settings(spec.model) is not None and is_program(spec.algorithm)
 
 
 def map_settings(spec: Spec, train: Mapping[str, Any], change: Callable[[str], str]) -> Any:

@@ -18,7 +18,7 @@ from pz_bench import scores
 from pz_bench.commands.sides import Side, find_side
 from pz_bench.report.content.names import column_namer, group_cells, short_name
 from pz_bench.scores.comparisons import pair_up
-from pz_bench.scores.instances import find_env_row, share_mean
+from pz_bench.scores.instances import find_env_row
 from pz_bench.scores.returns import scale_returns
 from pz_bench.texttable import Header, Table, label, share
 from pz_envs.errors import ConfigError
@@ -81,7 +81,7 @@ def compare_sides(left: Side, right: Side) -> Compared:
     for name, column in left_columns.items():
         if name not in right_columns:
             continue
-        scaled, returns = scale_returns(share_mean([*column, *right_columns[name]]))
+        scaled, returns = scale_returns([*column, *right_columns[name]])
         sides = (scaled[: len(column)], scaled[len(column) :])
         env = column[0].spec.env
         metric = "score_norm" if returns else find_env_row(scaled).metric

@@ -135,7 +135,6 @@ def view(
     overrides: options.SetOption = None,
     max_usd: options.MaxUsdOption = None,
     price: options.PriceOption = None,
-    as_run: options.AsRunOption = False,
 ) -> None:
     """Replay a trained run, or show episodes and why they failed.
 
@@ -164,7 +163,6 @@ def view(
             agent=agent,
             env=env,
             overrides=overrides or (),
-            as_run=as_run,
             failed_only=failed,
             keeps_repeats=as_json or inspect is not None,
             prices=price or (),

@@ -19,7 +19,6 @@ from pz_bench.cell.outputs import restore_notes
 from pz_bench.commands import api_notes, notes, status
 from pz_bench.commands.data_notes import list_missing_data
 from pz_bench.commands.options import GPU_PRICE, OUT
-from pz_bench.commands.play_notes import describe_mean
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.changes import has_unequal_copies, list_file_warnings
 from pz_bench.matrix.protocols import fetch_prompts
@@ -113,7 +112,6 @@ def measure_selection(
             gpu_price=gpu_price, page=page,
         )  # fmt: skip
     warn(list_file_warnings(runs, cells, owed))
-    warn(describe_mean(runs, cells))
     return cells
 
 

@@ -16,12 +16,10 @@ from pz_agents.settings.presets import read_table
 from pz_agents.settings.report import list_remarks
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
-from pz_bench.cell.changes import CHANGES, GRADING, Effect
 from pz_bench.cell.programs import command_of
+from pz_bench.cell.revisions import GRADING
 from pz_bench.commands.options import RUNS
-from pz_bench.commands.play_notes import describe_differences, describe_unequal_rows
 from pz_bench.matrix import Matrix
-from pz_bench.matrix.additions import trains_on_split
 from pz_bench.matrix.expansion import (
     _absent_environments,
     _needed_environments,
@@ -87,7 +85,7 @@ def _summarize_absent(absent: Mapping[str, str]) -> Iterator[str]:
 
 
 def list_added(selection: Selection) -> Iterator[str]:
-    """Yield lines on the cells that a command adds, and on those that train on the scored split."""
+    """Yield a line on the cells that a command adds."""
     if specs := selection.added:
         players = ", ".join(dict.fromkeys(spec.player for spec in specs))
         envs = ", ".join(dict.fromkeys(short_name(spec.env) for spec in specs))
@@ -95,16 +93,10 @@ def list_added(selection: Selection) -> Iterator[str]:
             f"the matrix {selection.matrix.name} lacks {players} on {envs}: added, with the "
             "matrix's defaults and the settings of its nearest row"
         )
-    yield from dict.fromkeys(
-        f"{spec.player} trains on `{spec.env_kwargs['split']}` of {short_name(spec.env)}, the "
-        "split that it is scored on. To train on other tasks, set `train.env_kwargs`"
-        for spec in selection.split_cells()[0]
-        if spec.trains and trains_on_split(spec, spec)
-    )
 
 
 def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield a line for each stand-in, user's file, changed way of playing, and repeated cell."""
+    """Yield a line for each stand-in, user's file, and repeated cell."""
     stand_ins = (
         describe_stand_in(job.spec.env, edition)
         for job in jobs
@@ -113,8 +105,6 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     )
     yield from dict.fromkeys(stand_ins)
     yield from describe_splits([job.spec for job in jobs])
-    specs = [job.spec for job in jobs if job.state != "not_run"]
-    yield from filter(None, (describe_differences(specs), describe_unequal_rows(specs)))
     pending = (job.spec for job in jobs if job.state == "owed")
     yield from dict.fromkeys(filter(None, map(_advise_easy_tasks, pending)))
     remarks: dict[str, str] = {}
@@ -166,14 +156,13 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
             "that affects them, measure them again: the same command with --fresh all, or with "
             f"an algorithm or a cell, e.g. --fresh {shlex.quote(stale[-1].spec.player)}"
         )
-    for change in CHANGES:
-        count = sum(change.name in job.changes for job in done)
-        if count:
-            state = "not ranked" if change.effect is Effect.UNRANK else "kept with a warning"
-            yield (
-                f"{count} of {len(jobs)} cells are {state}: in their release, "
-                f"{change.sentence}. {_advise_fresh(change.name)}"
-            )
+    if outdated := [job for job in done if job.outdated]:
+        parts = dict.fromkeys(part for job in outdated for part in job.outdated)
+        regrade = "`pz-bench regrade` mends the grading, and asks no model. " * (GRADING in parts)
+        yield (
+            f"{len(outdated)} of {len(jobs)} cells have no rank: pz has corrected their "
+            f"{' or '.join(parts)}. {regrade}{_advise_fresh('outdated')}"
+        )
     if kept := [job for job in jobs if job.other_defaults]:
         yield (
             f"{len(kept)} of {len(jobs)} cells keep the defaults that they began with, such as "
@@ -187,10 +176,7 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
 
 
 def _advise_fresh(name: str) -> str:
-    advice = f"To measure them again: the same command with --fresh {name}"
-    if name in GRADING:
-        return f"`pz-bench regrade` mends games of one turn, and asks no model. {advice}"
-    return advice
+    return f"To measure them again: the same command with --fresh {name}"
 
 
 def list_problems(runs: Path, jobs: Sequence[Job]) -> Iterator[str]:

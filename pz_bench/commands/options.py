@@ -79,10 +79,6 @@ SetOption = Annotated[
         help="Change the matrix, e.g. episodes=8 or rows.0.max_turns=50.",
     ),
 ]
-AsRunOption = Annotated[
-    bool,
-    typer.Option("--as-run", help="Play as the verdict of a run did, also in the other rows."),
-]
 SuiteOption = Annotated[
     str | None, typer.Option("--suite", metavar="NAME", help="Name of the leaderboard.")
 ]

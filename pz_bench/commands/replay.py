@@ -22,7 +22,6 @@ from pz_agents.training.run_notes import read_rollouts
 from pz_agents.training.spending import read_bill
 from pz_bench.commands import api_notes, notes
 from pz_bench.commands.measuring import measure_selection
-from pz_bench.commands.play_notes import describe_differences
 from pz_bench.commands.sides import find_side
 from pz_bench.commands.view import Shown, select
 from pz_bench.matrix.selection import read_options
@@ -56,7 +55,6 @@ def play(
     agent: str | None = None,
     env: str | None = None,
     overrides: Sequence[str] = (),
-    as_run: bool = False,
     failed_only: bool = False,
     keeps_repeats: bool = True,
     prices: Sequence[str] = (),
@@ -71,12 +69,11 @@ def play(
         agent: the user's agent in which the run's language model plays.
         env: the environment; None: those of the run.
         overrides: ``path=value`` texts, as for ``pz-bench run --set``.
-        as_run: as ``pz-bench run --as-run``.
         failed_only: leave out episodes that succeeded.
         keeps_repeats: False returns equal episodes once.
         prices: of API models, as for ``pz-bench run --price``; others are those of the run.
         max_usd: what they may bill.
-        warn: is given notes on how it plays, on API models, and on what these have billed.
+        warn: is given notes on API models, and on what these have billed.
 
     Raises:
         ConfigError: the run cannot play so.
@@ -84,18 +81,11 @@ def play(
     show_wait("playing held-out episodes")
     name, number = _split(reference)
     run = os.path.abspath(os.path.expanduser(name))
-    if agent and env is None and not as_run:
-        raise ConfigError(f"--agent {agent} needs the environment too: --env ID")
     selection = read_options(
         matrix=None, agents=[agent or run], envs=[env] if env else None, data=None,
         episodes=str(max(episodes, int(number or 0) + 1)), models=[run] if agent else None,
         seeds=None, overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
-        as_run=as_run,
     )  # fmt: skip
-    seed = (read_run_settings(run) or {}).get("seed")
-    if seed and not any(spec.seed for spec in selection.cells):
-        warn([f"The run was trained with seed {seed}. Without --as-run, its replay has seed 0."])
-    warn(filter(None, [describe_differences(selection.cells)]))
     stored = read_bill(Path(run)).prices
     priced = {"prices": override_prices(stored, selection.matrix.prices)}
     selection = replace(selection, matrix=selection.matrix.model_copy(update=priced))

@@ -30,8 +30,7 @@ from rich.style import Style
 from rich.text import Text
 
 from pz_bench import store
-from pz_bench.cell.changes import task_set
-from pz_bench.store.draws import find_draw
+from pz_bench.store.draws import counts_tasks
 from pz_bench.store.progress import RATE_LIMITED, phase_seconds_left
 from pz_bench.texttable import Fitted
 from pz_envs._formats import NewerFormatError
@@ -365,7 +364,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         known = store.CellResult(cell.spec, reason=cell.reason)
     progress = store.read_progress(folder) if state == "running" else {}
     try:
-        played = store.read_totals(folder, find_draw(cell.spec, known.evaluation))
+        played = store.read_totals(folder, counts_tasks(known.evaluation))
     except NewerFormatError:
         raise
     except DataError:
@@ -388,7 +387,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         seconds=known.seconds,
         code=known.code,
         metrics=_last_line(folder / "train" / "metrics.jsonl"),
-        mark=_OLD_TASKS if task_set(known) else mark,
+        mark=_OLD_TASKS if known.earlier_tasks else mark,
         task_score=played.task_score if played.rated else None,
         task_success=played.task_success if played.rated else None,
         rate_limited=RATE_LIMITED in progress,

@@ -119,7 +119,6 @@ controls: ["SmolLM2's teacher", "SmolLM2's run", "SmolLM2 taught, with list", Sm
            "MCTS, 64", "MCTS, 256", one-step lookahead, "blind, 4", "blind, 16", "blind, 64",
            "blind, 256", best-first, latent model, restated by spelling]
 defaults:
-  as_run: false # the published table was played by this matrix's own settings
   # Only the turn limit ends an episode.
   max_repeats: 50
   max_invalid_streak: 50

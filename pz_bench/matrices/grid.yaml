@@ -82,7 +82,6 @@ seeds: [0, 1, 2]
 controls: [prior alone, hand rule, taught model alone, frozen prior, "frozen prior, no tree",
            "grpo, 320 episodes", go-explore]
 defaults:
-  as_run: false # the published table was played by this matrix's own settings
   train: {preset: grid, verdict_episodes: 0}
 rows:
   - <<: &zork

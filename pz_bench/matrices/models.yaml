@@ -58,8 +58,6 @@ tables:
 seeds: [51, 52, 53]
 controls: [planner · no model, planner · random weights, taught model · 135M, teacher · 135M,
            taught model · 360M, teacher · 360M, taught model · random weights, "SmolLM2's teacher"]
-defaults:
-  as_run: false # the published table was played by this matrix's own settings
 rows:
   - &learners
     <<: &words {environments: *games, episodes: 100, max_turns: 1}

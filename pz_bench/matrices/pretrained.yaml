@@ -6,9 +6,9 @@ title: A pretrained model on BabyAI
 question: What does SmolLM2-135M learn from 120 episodes?
 answer: >-
   From rewards alone, GRPO's gain in score is {grpo - baselines @ BabyAI}. It wins {grpo won @ BabyAI} %
-  where the start wins {start won @ BabyAI} %. It is level with GiGPO, R3L and the lookahead without
-  a language model (scores of {grpo ~ gigpo ~ r3l ~ lookahead, no prior @ BabyAI} %). R3L could read
-  no reflection and never retried, so its row says nothing about reflection. Distillation wins
+  where the start wins {start won @ BabyAI} %. It is level with GiGPO and the lookahead without
+  a language model (scores of {grpo ~ gigpo ~ lookahead, no prior @ BabyAI} %). R3L could read
+  no reflection and never retried, so its row has no rank. Distillation wins
   {distill won @ BabyAI} %, below its teacher ({teacher won @ BabyAI} %), which imitated the
   expert on these levels. Its gain in score is {distill - baselines @ BabyAI}. It takes four updates a step after a warm-up, which two trials on training
   tasks chose; the other learners take one. With SmolLM2 as its prior, the lookahead

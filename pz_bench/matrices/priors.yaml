@@ -10,12 +10,8 @@ answer: >-
   weights @ TWC, one object} % with one on random weights, and {no prior @ TWC, one object} %
   without. The planner does not search TWC, and adds
   nothing to the prior alone. Where words tell nothing, in Sokoban, the prior changes the score by
-  {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. Taught by the planner's search, the
-  small model mini gains {taught > baselines @ FrozenLake} on new FrozenLake maps, {taught >
-  baselines @ TicTacToe} in tic-tac-toe, and {taught > start @ NumberLine} points over its start on
-  NumberLine's training tasks. In FrozenLake GRPO wins {GRPO @
-  FrozenLake} % in about the same CPU time: no training episode was won, so it never updated. In tic-tac-toe GRPO wins {GRPO @ TicTacToe} % in less time,
-  and the taught model {taught @ TicTacToe} %.
+  {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. The taught rows have no rank,
+  because pz has since corrected the teaching.
 seeds: [0, 1, 2]
 defaults: {episodes: 100, max_turns: 20, max_repeats: 20, max_invalid_streak: 20}
 controls: [random weights, no prior]

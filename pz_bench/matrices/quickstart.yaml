@@ -40,8 +40,6 @@ tables:
     columns: [NumberLine]
     note: >-
       It has so few tasks that training meets them all. mini was not pretrained on it.
-defaults:
-  as_run: false # the published table was played by this matrix's own settings
 rows:
   - label: planner
     column_label: Sokoban 6×6

@@ -4,6 +4,8 @@
 name: r3l
 title: R3L and its baselines
 defaults:
+  max_invalid_streak: 10
+  max_repeats: 20
   train: {preset: none, learning_rate: 1.0e-6}
 rows:
   - environments: [pz/ALFWorld-v0]

@@ -26,7 +26,6 @@ tables:
 seeds: [11, 12, 13] # the settings were tuned with seeds below 10
 controls: [plain grpo]
 defaults:
-  as_run: false # the published table was played by this matrix's own settings
   episodes: 8
   max_turns: 100
   env_kwargs: {admissible_mode: fast, fixed_seed: true, isolated: false}

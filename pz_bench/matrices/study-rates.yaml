@@ -5,10 +5,10 @@ name: study-rates
 title: Learning rates for the study
 question: Which of two learning rates should each algorithm of the study take?
 answer: >-
-  On ALFWorld's training games, the ten RL algorithms win {grpo, 2.5e-4 | gigpo, 2.5e-4 |
-  graphgpo, 2.5e-4 | dapo, 2.5e-4 | rloo, 2.5e-4 | ppo, 2.5e-4 | opmd, 2.5e-4 | opmd-reweight,
+  On ALFWorld's training games, nine RL algorithms win {grpo, 2.5e-4 | gigpo, 2.5e-4 |
+  dapo, 2.5e-4 | rloo, 2.5e-4 | ppo, 2.5e-4 | opmd, 2.5e-4 | opmd-reweight,
   2.5e-4 | raft, 2.5e-4 | r3l, 2.5e-4 @ ALFWorld} % at the lower rate and {grpo, 7e-4 | gigpo,
-  7e-4 | graphgpo, 7e-4 | dapo, 7e-4 | rloo, 7e-4 | ppo, 7e-4 | opmd, 7e-4 | opmd-reweight, 7e-4 |
+  7e-4 | dapo, 7e-4 | rloo, 7e-4 | ppo, 7e-4 | opmd, 7e-4 | opmd-reweight, 7e-4 |
   raft, 7e-4 | r3l, 7e-4 @ ALFWorld} % at the higher, from {mini @ ALFWorld} % before training.
   Each row has one seed, so the gaps say little about the algorithms. The study takes the lower
   rate, which is the edge of this grid: still lower ones are untested.

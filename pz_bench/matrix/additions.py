@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import itertools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
@@ -18,7 +18,7 @@ from pz_agents.algorithms import TRAINERS, is_algorithm, load_algorithm, short_n
 from pz_agents.config import merge_settings
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.loading import complete_name, load_object
-from pz_bench.cell import CellSettings, CellSpec, check_algorithm, uses_model
+from pz_bench.cell import CellSpec, check_algorithm, uses_model
 from pz_bench.cell.contents import locate
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.matrix import Matrix, Row, expand, parse_matrix
@@ -81,7 +81,7 @@ def add_cells(
         if pair not in present and is_asked_for(*pair)
     ]
     rows = [
-        _make_row(part, name, env)
+        _make_row(part, name, env, cells)
         for name, env in pairs
         # A further test set is played by what was trained elsewhere.
         if rows_on(matrix, env) or env in new_envs
@@ -110,7 +110,9 @@ def _kind(algorithm: str) -> tuple[bool, bool]:
     return algorithm in TRAINERS or is_algorithm(algorithm), uses_model(algorithm)
 
 
-def _make_row(matrix: Matrix, algorithm: str, env: str) -> dict[str, Any]:
+def _make_row(
+    matrix: Matrix, algorithm: str, env: str, cells: Sequence[CellSpec]
+) -> dict[str, Any]:
     """Return a row with the tasks of a row on ``env``, and the settings of the nearest player."""
 
     def likeness(row: Row) -> tuple[bool, bool, bool]:
@@ -142,11 +144,20 @@ def _make_row(matrix: Matrix, algorithm: str, env: str) -> dict[str, Any]:
         values = {key: value for key, value in values.items() if key not in _PLAYER_KEYS}
     elif not likeness(player)[1]:
         values["train"] = matrix.defaults.train
-    if on_env and (train := avoid_scored_split(peer, [peer])):
-        values["train"] = {**train, **values.get("train", {})}
+    if on_env and "split" in peer.env_kwargs and "env_kwargs" in peer.train:
+        values["train"] = {"env_kwargs": peer.train["env_kwargs"], **values.get("train", {})}
+    if on_env:
+        values |= _find_column(values.get("env_kwargs", {}), env, cells)
     if is_algorithm(algorithm) and (options := values.get("train", {}).get("options")):
         values["train"] = {**values["train"], "options": _fit_options(algorithm, options)}
     return values | {"algorithms": [algorithm], "environments": [env]}
+
+
+def _find_column(written: Mapping[str, Any], env: str, cells: Sequence[CellSpec]) -> dict[str, Any]:
+    """Return the keys with which a row plays the matrix's game, with what its runs add."""
+    columns = (spec.env_kwargs for spec in cells if spec.env == env and not spec.trained_on)
+    wider = (kwargs for kwargs in columns if written.items() <= kwargs.items())
+    return {"env_kwargs": dict(min(wider, key=len, default=written)), "exact_game": True}
 
 
 def _fit_options(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -172,28 +183,6 @@ def _fit_options(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:
                 f"--set train.options.{key}={own}"
             )
     return taken
-
-
-def trains_on_split(learner: CellSettings, scored: CellSettings) -> bool:
-    """Return whether ``scored`` names a split, and the training of ``learner`` names the same."""
-    split = scored.env_kwargs.get("split")
-    return split is not None and _get_training_kwargs(learner).get("split") == split
-
-
-def avoid_scored_split(scored: CellSettings, peers: Iterable[CellSettings]) -> dict[str, Any]:
-    """Return a `train` with the `env_kwargs` of the first peer that avoids the scored split.
-
-    It is empty if there is no such peer, or no split is named.
-    """
-    if "split" in scored.env_kwargs:
-        for peer in peers:
-            if not trains_on_split(peer, scored):
-                return {"env_kwargs": _get_training_kwargs(peer)}
-    return {}
-
-
-def _get_training_kwargs(learner: CellSettings) -> dict[str, Any]:
-    return dict(learner.train.get("env_kwargs", learner.env_kwargs))
 
 
 def _lists_commands(env_id: str) -> bool:

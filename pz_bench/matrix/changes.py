@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import shlex
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from pz_agents.models.transport import drop_transport
 from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity, short_model
-from pz_bench.cell.changes import CHANGES, Effect, find_change, is_before, list_changes, task_set
 from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import (
     PARENTS,
@@ -28,7 +26,6 @@ from pz_bench.cell.outline import list_code
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner import Job, unavailable
 from pz_bench.runner.lookup import (
-    add_episodes,
     as_outlined,
     compare_with_today,
     pair_with_today,
@@ -88,7 +85,11 @@ def explain_changes(
         if candidates:
             cell, causes = min(
                 candidates,
-                key=lambda item: (bool(task_set(item[0])), item[0].id not in listed, len(item[1])),
+                key=lambda item: (
+                    bool(item[0].earlier_tasks),
+                    item[0].id not in listed,
+                    len(item[1]),
+                ),
             )
             job.changed = join_differences(causes)
             if cell.status != "done":
@@ -102,16 +103,15 @@ def _has_begun_training(folder: Path) -> bool:
 
 def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Job) -> list[str]:
     """Return why a stored cell is not the one of ``job``."""
-    if tasks := task_set(cell):
-        sentence = find_change(tasks).sentence
-        return [f"the stored result was {sentence}; it stays in the table, marked"]
+    if cell.earlier_tasks:
+        return [f"release {cell.earlier_tasks} played other tasks; its result stays, marked"]
     parts: Identity = {name: part for name, part in job.parts.items() if name != REVISION}
     changed = []
     if job.outline and (record := read_record(store.cell_folder(runs, cell.id))):
         changed = list(map(str, files.find(record, job.spec)))
         cell, parts = as_outlined(cell, record, job.spec, job.outline), job.outline
-    old = _list_read(cell.spec, cell.inputs, cell.identity)
-    new = _list_read(job.spec, list_inputs(job.spec, parts), parts)
+    old = normalize_inputs(cell.spec, cell.inputs)
+    new = normalize_inputs(job.spec, list_inputs(job.spec, parts))
     phrases = list_given_differences(cell.spec, cell.identity, cell.given, job.spec, parts)
     phrases += list_differences(old, new)
     if not (phrases or changed):
@@ -119,11 +119,6 @@ def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Jo
     kind = "algorithm's" if cell.spec.own_algorithm else "agent's"
     phrases = [phrase.replace("agent's", kind) for phrase in phrases]
     return list(dict.fromkeys([*phrases, *changed]))
-
-
-def _list_read(spec: CellSpec, inputs: Mapping[str, Any], parts: Identity) -> dict[str, Any]:
-    """Return a cell's inputs and corrections, in the form in which two cells are compared."""
-    return normalize_inputs(spec, inputs) | {"corrections": parts.get("corrections", [])}
 
 
 def has_unequal_copies(runs: Path, measured: Sequence[Job]) -> bool:
@@ -175,8 +170,7 @@ def mark_cells(
         cells: of the suite.
         jobs: the cells of this run, which planning has examined.
         others: the part of the matrix that the run does not select.
-        is_published: cells that were not added are examined only if a later correction needs it.
-            Examining a trained cell imports torch.
+        is_published: only added cells are examined. Examining a trained cell imports torch.
     """
     planned = {job.id: job for job in jobs}
     unselected = {spec.model_dump_json() for spec in others}
@@ -185,15 +179,11 @@ def mark_cells(
         listed = replace(listed, superseded=False, other_defaults="")
         if job := planned.get(listed.id):
             listed = replace(listed, other_defaults=job.other_defaults)
-            if job.state == "done":
-                listed = replace(listed, superseded=bool(job.misplayed))
         elif store.peek_status(runs, listed.id) == "done":
             cell = store.read_cell(store.cell_folder(runs, listed.id))
             in_matrix = listed.spec.model_dump_json() in unselected
-            is_old = cell.release != VERSION
-            if is_published and not listed.added:
-                is_old = _needs_examination(cell.release)
-            if not task_set(cell) and (in_matrix or is_old):
+            is_old = cell.release != VERSION and (listed.added or not is_published)
+            if not cell.earlier_tasks and (in_matrix or is_old):
                 parents[cell.id] = {cell.identity["spec"].get(key) for key in PARENTS}
                 listed = _mark(runs, files, listed, cell, in_matrix=in_matrix)
         with contextlib.suppress(PzError):  # its game is not on this machine
@@ -203,12 +193,6 @@ def mark_cells(
     while later := {key for key, ids in parents.items() if ids & superseded} - superseded:
         superseded |= later
     return [replace(listed, superseded=listed.id in superseded) for listed in marked]
-
-
-def _needs_examination(release: str) -> bool:
-    """Return whether a later change is more than a warning that tables find by themselves."""
-    later = (change for change in CHANGES if is_before(release, change.release))
-    return any(change.effect is not Effect.MARK for change in later)
 
 
 def _mark_game(
@@ -249,9 +233,6 @@ def _mark(
     Data files and missing files do not count, since cells may come from other machines. Neither do
     the agent and the model of a cell that the matrix does not have.
     """
-    cell = add_episodes(store.cell_folder(runs, cell.id), cell)
-    is_wrong = bool(list_changes(cell, Effect.UNRANK))
-    listed = replace(listed, superseded=is_wrong)
     with contextlib.suppress(PzError):  # what it names is not on this machine
         if unavailable(listed.spec):
             return listed
@@ -263,8 +244,7 @@ def _mark(
         counted = ("spec.", *(("agent", "model") if in_matrix else ()))
         keys = {key for key in (*inputs, *cell.inputs) if key.startswith(counted)}
         keys -= {f"spec.{name}" for name in PARENTS} | ({PROGRAM_FILES} - cell.inputs.keys())
-        is_corrected = {*parts.get("corrections", ())} - {*cell.identity.get("corrections", ())}
-        if is_corrected or any(inputs.get(key) != cell.inputs.get(key) for key in keys):
+        if any(inputs.get(key) != cell.inputs.get(key) for key in keys):
             return replace(listed, superseded=True)
         found = compare_with_today(cell, listed.spec, parts)
         return replace(listed, other_defaults=found.other_defaults)

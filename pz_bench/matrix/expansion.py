@@ -16,6 +16,7 @@ from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
 from pz_agents.config import merge_settings, parse_settings
 from pz_agents.methods import LEARN, has_prior
 from pz_agents.models import KINDS
+from pz_agents.policy_records.play import drop_task_draw
 from pz_agents.sdk.loading import complete_name, is_run, load_object
 from pz_bench.cell import (
     CellSettings,
@@ -33,7 +34,7 @@ from pz_bench.cell.contents import full_path, locate
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.cell.spec import Filled
 from pz_bench.cell.training import CHOSEN
-from pz_bench.matrix.as_run import follow_runs
+from pz_bench.matrix.following import Games, find_runs, follow_runs, list_games, train_in_column
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_row, excludes_env, match_environments
 from pz_bench.matrix.presets import write_out_presets
@@ -60,7 +61,6 @@ _MAX_CELLS = 100_000
 
 _LIMITS = ("episodes", *(name for name in CellSettings.model_fields if name.startswith("max_")))
 _PROBING_RULES = ("this_machine", "reply_format", "reply_limit", "run_size", "learning_rate")
-_TAKEN_FROM_RUNS = frozenset({"seeds", "env_kwargs"})
 
 
 def expand(matrix: Matrix) -> list[CellSpec]:
@@ -106,19 +106,37 @@ def label_cells(matrix: Matrix) -> dict[str, Labels]:
 def _labelled_cells(matrix: Matrix, built_in: str = "") -> Iterator[tuple[CellSpec, Labels]]:
     """Yield the cells that are not excluded, with full paths, so that any folder resumes them."""
     _check_size(matrix)
+    cells, labels = _expand_rows(matrix, built_in, {})
+    runs = find_runs(cells)
+    if games := list_games(runs):
+        cells, labels = _expand_rows(matrix, built_in, games)
+        runs = find_runs(cells)
+    for spec, label in zip(follow_runs(cells, runs), labels, strict=True):
+        if spec.sft:
+            yield spec.start, Labels()
+        yield spec, label
+
+
+def _expand_rows(
+    matrix: Matrix, built_in: str, games: Games
+) -> tuple[list[CellSpec], list[Labels]]:
+    """Return the rows' cells and their labels, with the arguments that runs add to ``games``."""
     cells, labels = [], []
     for number, row in enumerate(matrix.rows):
-        where, origin = f"{matrix.name}: rows.{number}", built_in and f"{built_in}.{number}"
+        where = f"{matrix.name}: rows.{number}"
+        origin = built_in and f"{built_in}.{_name_row(row)}"
         excludes = [entry for entry in matrix.exclude if covers_row(entry, row)]
-        for spec, label in _expand_row(matrix, row, where, origin):
+        for spec, label in _expand_row(matrix, row, where, origin, games):
             pairs = itertools.product(excludes, {spec.env, spec.source.env})
             if not any(covers(exclude, spec.algorithm, env, spec.model) for exclude, env in pairs):
                 cells.append(located(spec))
                 labels.append(label)
-    for spec, label in zip(follow_runs(cells), labels, strict=True):
-        if spec.sft:
-            yield spec.start, Labels()
-        yield spec, label
+    return cells, labels
+
+
+def _name_row(row: Row) -> str:
+    """Return a name for a row of a built-in matrix that stays when other rows come or go."""
+    return row.label or ",".join([str(row.train.get("preset", "")), *sorted(row.train)])
 
 
 def _check_size(matrix: Matrix) -> None:
@@ -262,7 +280,7 @@ def _match(option: str, patterns: Sequence[str], known: set[str]) -> set[str]:
 
 
 def _expand_row(
-    matrix: Matrix, row: Row, where: str, built_in: str
+    matrix: Matrix, row: Row, where: str, built_in: str, games: Games
 ) -> Iterator[tuple[CellSpec, Labels]]:
     if (files := find_files(row)) is None:
         return
@@ -280,60 +298,72 @@ def _expand_row(
             adjust = [
                 part for part in adjustments_of(matrix, row) if covers(part, algorithm, env, model)
             ]
-            values: dict[str, Any] = {"seeds": matrix.seeds}
             presets = write_out_presets(row.presets, algorithm, env)
             levels = (matrix._defaults_of(row), row, *map(_place_label, adjust))
             given = _merge_levels(algorithm, presets, *levels)
             written = _merge_levels(algorithm, *levels) if row.presets else given
-            values |= given
-            if "max_turns" not in given:
-                values["max_turns"] = find_turn_limit(env, given.get("env_kwargs"))
-            values |= {"algorithm": algorithm, "env": env, "own_algorithm": is_own}
-            if uses_model(algorithm):
-                values["model"] = model
-            values |= run_values(algorithm, as_run=bool(given.get("as_run")))
-            peer = values.pop("plays_like", "")
-            if not trained:
-                if (
-                    peer
-                    and model
-                    and not is_run(algorithm)
-                    and model.partition(":")[0] not in KINDS
-                ):
-                    values["agent_kwargs"] = _play_like(peer, matrix, row, values, where)
-                values.pop("train", None)
-            if not (trained and uses_model(algorithm)):
-                values.pop("sft", None)
-            elif algorithm == "sft" and values.get("sft"):
-                values["train"] = values.pop("sft")
-            if files:
-                values["env_kwargs"] = {**values.get("env_kwargs", {}), **files}
-            if values.get("protocol"):
-                learns = trained and uses_model(algorithm) and values["protocol"].get("training")
-                has_prompt = algorithm == TEMPLATED or bool(learns)
-                values["protocol"] = _settle_prompt(values["protocol"], has_prompt, where)
-            values |= count_episodes(env, values)
-            further = {
-                key: values.pop(key) for key in ("tests", "players", "best") if key in values
-            }
-            label, column = values.pop("label", ""), values.pop("column_label", "")
-            for seed in values.pop("seeds"):
-                spec = parse_settings(CellSpec, values | {"seed": seed}, where)
-                if model and not uses_model(algorithm):
-                    spec = _guide(spec, model, where)
-                if trained and "max_turns" in given:
-                    spec = _train_with_turn_limit(spec)
-                if trained:
-                    spec = _write_out_choices(spec)
-                spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
-                unwritten = _TAKEN_FROM_RUNS - {*given, *matrix.model_fields_set}
-                spec = spec._with_filled(replace(spec._filled, unwritten=unwritten))
-                labels = Labels(label and fill_label(label, spec), column)
-                yield spec, labels
-                if trained:
-                    training_settings(spec)  # what is wrong in them is found before anything runs
-                    has_limit = "max_turns" in given
-                    yield from _evaluations(located(spec), labels, where, has_limit, **further)
+            game = "" if row.exact_game else canonical([env, given.get("env_kwargs", {}), files])
+            for added in games.get(game, [{}]):
+                values: dict[str, Any] = {"seeds": matrix.seeds, **given}
+                if added:
+                    added = drop_task_draw(env, added) if given.get("episodes") == "all" else added
+                    values["env_kwargs"] = {**added, **given.get("env_kwargs", {})}
+                if "max_turns" not in given:
+                    values["max_turns"] = find_turn_limit(env, values.get("env_kwargs"))
+                values |= {"algorithm": algorithm, "env": env, "own_algorithm": is_own}
+                if uses_model(algorithm):
+                    values["model"] = model
+                values |= run_values(algorithm)
+                peer = values.pop("plays_like", "")
+                if not trained:
+                    if (
+                        peer
+                        and model
+                        and not is_run(algorithm)
+                        and model.partition(":")[0] not in KINDS
+                    ):
+                        values["agent_kwargs"] = _play_like(peer, matrix, row, values, where)
+                    values.pop("train", None)
+                if not (trained and uses_model(algorithm)):
+                    values.pop("sft", None)
+                elif algorithm == "sft" and values.get("sft"):
+                    values["train"] = values.pop("sft")
+                if files:
+                    values["env_kwargs"] = {**values.get("env_kwargs", {}), **files}
+                if values.get("protocol"):
+                    learns = (
+                        trained and uses_model(algorithm) and values["protocol"].get("training")
+                    )
+                    has_prompt = algorithm == TEMPLATED or bool(learns)
+                    values["protocol"] = _settle_prompt(values["protocol"], has_prompt, where)
+                values |= count_episodes(env, values)
+                further = {
+                    key: values.pop(key) for key in ("tests", "players", "best") if key in values
+                }
+                label, column = values.pop("label", ""), values.pop("column_label", "")
+                for seed in values.pop("seeds"):
+                    spec = parse_settings(CellSpec, values | {"seed": seed}, where)
+                    if model and not uses_model(algorithm):
+                        spec = _guide(spec, model, where)
+                    if trained and "max_turns" in given:
+                        spec = _train_with_turn_limit(spec)
+                    if trained and row.exact_game and not spec.protocol:
+                        spec = train_in_column(spec)
+                    if trained:
+                        spec = _write_out_choices(spec)
+                    spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
+                    has_seeds = "seeds" in {*given, *matrix.model_fields_set}
+                    spec = spec._with_filled(replace(spec._filled, seed=not has_seeds, game=game))
+                    labels = Labels(label and fill_label(label, spec), column)
+                    yield spec, labels
+                    if trained:
+                        training_settings(
+                            spec
+                        )  # what is wrong in them is found before anything runs
+                        has_limit = "max_turns" in given
+                        yield from _evaluations(
+                            located(spec), labels, where, has_limit, added, **further
+                        )
 
 
 def adjustments_of(matrix: Matrix, row: Row) -> list[Adjust]:
@@ -351,7 +381,7 @@ def _play_like(
             f"{did_you_mean(peer, ALGORITHMS)}"
         )
     cell = {"algorithms": (peer,), "environments": (values["env"],), "models": (values["model"],)}
-    trained, _ = next(_expand_row(matrix, row.model_copy(update=cell), where, ""))
+    trained, _ = next(_expand_row(matrix, row.model_copy(update=cell), where, "", {}))
     takes = inspect.signature(load_object(values["algorithm"])).parameters
     played = {name: value for name, value in agent_kwargs_of(trained).items() if name in takes}
     return {**played, **values.get("agent_kwargs", {})}
@@ -415,13 +445,15 @@ def _evaluations(
     labels: Labels,
     where: str,
     has_limit: bool,
+    added: Mapping[str, Any],
     tests: Sequence[FurtherTests] = (),
     players: Sequence[FurtherPlayer] = (),
     best: bool = False,
 ) -> Iterator[tuple[CellSpec, Labels]]:
     """Yield the further evaluations of what ``spec`` trains.
 
-    Unless the matrix ``has_limit`` for its turns, a test has the turn limit of its own game.
+    Unless the matrix ``has_limit`` for its turns, a test has the turn limit of its own game. A test
+    in the training's game keeps the arguments that runs have ``added`` to it.
     """
     tasks = Tasks(env=spec.env, env_kwargs=spec.env_kwargs, episodes=spec.episodes)
     columns: list[tuple[dict[str, Any], Mapping[str, Any], str]] = [({}, {}, labels.column)]
@@ -430,11 +462,13 @@ def _evaluations(
         tests = ()
     for test in tests:
         for env in match_environments(test.environments, f"{where}: tests"):
-            episodes = test.episodes
+            episodes, kwargs = test.episodes, test.env_kwargs
+            if env == spec.env:
+                kwargs = {**(drop_task_draw(env, added) if episodes == "all" else added), **kwargs}
             if episodes == "all":
-                episodes = _count_tasks(env, canonical(test.env_kwargs))
-            if test.agent_kwargs or (env, test.env_kwargs) != (spec.env, spec.env_kwargs):
-                change = {"env": env, "env_kwargs": test.env_kwargs, "episodes": episodes}
+                episodes = _count_tasks(env, canonical(kwargs))
+            if test.agent_kwargs or (env, kwargs) != (spec.env, spec.env_kwargs):
+                change = {"env": env, "env_kwargs": kwargs, "episodes": episodes}
                 columns.append((change, test.agent_kwargs, test.label))
     rows: list[tuple[dict[str, Any], str]] = [({}, labels.row)]
     rows += [({"best": True}, labels.row)] if best else []

@@ -24,7 +24,6 @@ from pz_bench import runner, store
 from pz_bench.cell import CellSettings, CellSpec, is_trained, uses_model
 from pz_bench.cell.data import normalize_data
 from pz_bench.cell.places import plain_slot
-from pz_bench.matrix.additions import avoid_scored_split
 from pz_bench.matrix.labels import tasks_of
 from pz_bench.matrix.loading import find_published_store, matrix_names
 from pz_bench.matrix.names import covers_env
@@ -210,16 +209,17 @@ def make_row(column: Column, agent: str, model: str | None) -> dict[str, Any]:
         row |= peers[0].model_dump(mode="json", include={"train", "sft"})
         if peers[0].algorithm != agent:
             row["train"].pop("options", None)
-    elif is_trained(agent) or is_algorithm(agent):
+    elif (is_trained(agent) or is_algorithm(agent)) and "split" in column.spec.env_kwargs:
+        # The training split that goes with the scored one is that of the table's own learners.
         sources = (cell.spec.source for cell in column.cells if cell.spec.is_trained)
-        in_env = (source for source in sources if source.env == column.spec.env)
-        row["train"] = avoid_scored_split(column.spec, in_env)
+        if peer := next((source for source in sources if source.env == column.spec.env), None):
+            row["train"] = {"env_kwargs": peer._training_env_kwargs}
     return row | {
         "algorithms": [agent],
         "models": [model] if model else [],
         "environments": [column.spec.env],
         "seeds": column.seeds,
-        "as_run": False,  # the table says how to play
+        "exact_game": True,
         "column_label": column.cells[0].column_label,
     }
 

@@ -98,6 +98,10 @@ class Row(SeededSettings):
     """Comma-separated presets of `pz-agents train` for language models, below all other settings.
     Unlike those of `train.preset`, their `env_kwargs` and `max_turns` hold for evaluation too."""
 
+    exact_game: bool = False
+    """Play the game with `env_kwargs` and its defaults alone. Without it, a column also takes the
+    arguments that its runs were trained with."""
+
     optional: bool = False
     """Leave out each environment of this row that lacks its data or its package. `pz-bench run`
     first fetches data that are freely licensed. Without it, such cells are listed as not run."""

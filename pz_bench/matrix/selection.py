@@ -33,9 +33,9 @@ from pz_bench.matrix import (
     unused,
 )
 from pz_bench.matrix.additions import add_cells
-from pz_bench.matrix.as_run import follow_runs
 from pz_bench.matrix.changes import explain_changes
 from pz_bench.matrix.expansion import _expand, _needed_environments, has_models
+from pz_bench.matrix.following import find_runs, follow_runs
 from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
@@ -126,8 +126,9 @@ class Selection:
         names = (self.algorithms, self.environments)
         added = add_cells(self.matrix._drop_included(), self._own_cells, *names, self.overrides)
         added = list(map(self._take_table_episodes, added))
-        leaders = [spec for spec in self._own_cells if spec.as_run]
-        return follow_runs([*leaders, *added])[len(leaders) :] if leaders else added
+        envs = {spec.env for spec in added}
+        cells = [*(spec for spec in self._own_cells if spec.env in envs), *added]
+        return follow_runs(cells, find_runs(cells))[len(cells) - len(added) :]
 
     def _take_table_episodes(self, spec: CellSpec) -> CellSpec:
         count = self.table_episodes.get(tasks_of(spec))
@@ -212,7 +213,6 @@ def read_options(
     suite: str | None,
     prices: Sequence[str] | None,
     max_usd: float | None = None,
-    as_run: bool = False,
 ) -> Selection:
     """Return what the options mean: a matrix by name or file, or one made of the options.
 
@@ -225,7 +225,6 @@ def read_options(
     changes = list(spell_overrides(overrides or ()))
     changes += [f"episodes={episodes}"] if episodes is not None else []
     changes += [f"seeds=[{seeds}]"] if seeds is not None else []
-    changes += ["as_run=true"] * as_run
     if matrix is not None and data:
         raise ConfigError(
             "--data goes with --agent, not with --matrix, e.g. "
@@ -251,9 +250,7 @@ def read_options(
         )  # fmt: skip
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
     tasks = [*tasks, *map(_tasks_of_file, data or ())]
-    as_run = "as_run=true" in changes
-    with_runs = [*agents, *models] if as_run else agents
-    tasks = tasks or tasks_of_runs(with_runs, plays_all="episodes=all" in changes, as_run=as_run)
+    tasks = tasks or tasks_of_runs([*agents, *models])
     if not agents or not tasks:
         raise ConfigError(
             "say what to run: --matrix (the starter matrix), --matrix NAME or FILE, or "

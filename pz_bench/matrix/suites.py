@@ -11,7 +11,6 @@ from pz_agents.models.transport import drop_transport
 from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical
-from pz_bench.cell.changes import task_set
 from pz_bench.cell.contents import locate
 from pz_bench.cell.places import plain_slot
 from pz_bench.matrix import Matrix, label_cells
@@ -176,4 +175,4 @@ def _share_column_labels(cells: Sequence[store.SuiteCell]) -> tuple[store.SuiteC
 def _played_other_tasks(runs: Path, cell: store.SuiteCell) -> bool:
     if store.peek_status(runs, cell.id) != "done":
         return False
-    return task_set(store.read_cell(store.cell_folder(runs, cell.id))) != ""
+    return store.read_cell(store.cell_folder(runs, cell.id)).earlier_tasks != ""

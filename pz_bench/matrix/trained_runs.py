@@ -11,7 +11,7 @@ from pz_agents.algorithms import TRAINERS
 from pz_agents.evaluation.plan import default_env, find_run_policy
 from pz_agents.methods import method_name
 from pz_agents.models.files.folders import holds_model
-from pz_agents.policy_records.play import read_player_record, record_of_settings
+from pz_agents.policy_records.play import record_of_settings
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.policy_records.variant import describe_variant
 from pz_agents.sdk.loading import BUILT_IN, is_run
@@ -19,11 +19,11 @@ from pz_bench.cell.contents import full_path
 from pz_envs.errors import ConfigError
 
 
-def run_values(name: str, *, as_run: bool = False) -> dict[str, Any]:
+def run_values(name: str) -> dict[str, Any]:
     """Return the keys of a cell that the run in the folder ``name`` plays; empty for an agent.
 
     Raises:
-        ConfigError: the run has trained in a user's agent, which only ``as_run`` may name.
+        ConfigError: the run has trained in a user's agent that may have come with it.
     """
     if not is_run(name) or (settings := read_run_settings(name)) is None:
         return {}
@@ -31,7 +31,7 @@ def run_values(name: str, *, as_run: bool = False) -> dict[str, Any]:
     values = {"algorithm": folder, "run_method": describe_variant(settings).name}
     if settings["algorithm"] in TRAINERS:
         return values
-    agent = find_run_policy(name, takes_own_agent=as_run).agent
+    agent = find_run_policy(name, takes_own_agent=True).agent
     if agent not in BUILT_IN:
         return {"algorithm": agent, "model": folder}
     return values | {"model": folder}
@@ -58,7 +58,7 @@ def move_runs(agents: Sequence[str], models: Sequence[str]) -> tuple[list[str], 
     return [*(name for name in agents if name not in spellings), *runs], others
 
 
-def tasks_of_runs(agents: Sequence[str], *, plays_all: bool, as_run: bool) -> list[dict[str, Any]]:
+def tasks_of_runs(agents: Sequence[str]) -> list[dict[str, Any]]:
     """Return the keys of a matrix row for each environment that the runs among ``agents`` had.
 
     Raises:
@@ -68,10 +68,6 @@ def tasks_of_runs(agents: Sequence[str], *, plays_all: bool, as_run: bool) -> li
     for run in filter(is_run, agents):
         settings = read_run_settings(run) or {}
         record = record_of_settings({**settings, "algorithm": ""})
-        if settings["algorithm"] in TRAINERS:
-            record = read_player_record(run)  # its turn limit may have grown
-        if plays_all:
-            record = record.with_finite_tasks()
         if record.files:
             option = shlex.join(["--data", min(record.files)])
             raise ConfigError(f"{run} learned from a file. Name it: {option}")
@@ -82,8 +78,6 @@ def tasks_of_runs(agents: Sequence[str], *, plays_all: bool, as_run: bool) -> li
             except ConfigError:
                 option = shlex.join(["-e", name])
                 raise ConfigError(f"name the environment of {run}: {option}") from None
-            row = {"environments": [env], "env_kwargs": dict(play.env_kwargs)}
-            if not any(row.items() <= other.items() for other in rows):
-                has_own_limit = as_run or settings.get("as_run")  # `as_run.py` sets each run's
-                rows.append(row if has_own_limit else row | {"max_turns": play.max_turns})
+            if (row := {"environments": [env]}) not in rows:
+                rows.append(row)
     return rows

@@ -17,7 +17,6 @@ import numpy as np
 
 from pz_bench import scores, stats
 from pz_bench.cell import CellSpec, canonical
-from pz_bench.cell.changes import task_set
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.protocol.schema import Reference
@@ -71,7 +70,7 @@ from pz_bench.report.content.standings import add_standings, describe_own_wordin
 from pz_bench.report.content.variants import Variants
 from pz_bench.scores import Score, rounded
 from pz_bench.scores.comparisons import is_same_code
-from pz_bench.scores.instances import RowCells, find_env_row, share_mean
+from pz_bench.scores.instances import RowCells, find_env_row
 from pz_bench.scores.returns import ReturnRange, scale_returns
 from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
@@ -193,7 +192,7 @@ def build(
         ),
         curves=tuple(filter(None, curves)),
         shared=tuple(column.name for column in shared),
-        task_sets=tuple(sorted(filter(None, set(map(task_set, cells))))),
+        task_sets=tuple(sorted({cell.earlier_tasks for cell in cells} - {""})),
         unselected=tuple(column for column in every if column.name not in columns),
         against_random=tuple(pairs.compare_with_random(rows, lines, environments)),
         origin=None if runs is None else Origin(runs, lines),
@@ -224,7 +223,7 @@ def _scale_returns(cells: Sequence[CellResult]) -> tuple[list[CellResult], dict[
     scaled: dict[int, CellResult] = {}
     returns: dict[str, ReturnRange] = {}
     for name, column in group_cells(cells, column_namer(cells)).items():
-        changed, span = scale_returns(share_mean(column))
+        changed, span = scale_returns(column)
         scaled |= dict(zip(map(id, column), changed, strict=True))
         returns |= {name: span} if span else {}
     return [scaled[id(cell)] for cell in cells], returns

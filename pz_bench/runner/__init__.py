@@ -439,7 +439,7 @@ class _Pool:
         if job.fresh and folder.exists():
             _forget(self.runs, job)
         if job.fresh:
-            job.misplayed, job.changes = "", ()
+            job.outdated = ()
         store.create_cell(self.runs, job.spec, job.parts)
         create_record(folder, job.outline)
         job.fresh, job.stale = False, False

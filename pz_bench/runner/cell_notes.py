@@ -16,6 +16,7 @@ from pz_agents.models.files.folders import is_adapter
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, task_key
 from pz_agents.sdk.changes import CHANGED
 from pz_agents.sdk.sharing import SHARED
+from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run_notes import made_no_update, read_warnings
 from pz_bench import store
 from pz_bench.cell import CellSpec
@@ -66,12 +67,13 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
     cell = store.read_result(folder)
     spec = cell.spec
     model, start = spec.model or "", ""
-    trained, no_update = None, False
+    trained, no_update, run = None, False, Path(spec.algorithm)
     if spec.is_trained:
         source = store.parent_folder(folder, "trained_on")
         model, start = str(store.policy_folder(source, best=spec.best)), _start_of(spec, folder)
         warnings = [*read_warnings(source / store.TRAIN), *warnings]
-        no_update = made_no_update(source / store.TRAIN)
+        run = source / store.TRAIN
+        no_update = made_no_update(run)
         # A checkpoint has seen fewer tasks than the whole run, if it knows its own.
         trained = read_trained(Path(model)) or read_trained(source / store.TRAIN)
     elif model or spec.run_method:
@@ -88,12 +90,22 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
             on_training_data=is_seen,
             warnings=tuple(dict.fromkeys([*warnings, *of_requests])),
             no_update=no_update,
+            never_retried=_never_retried(spec, run),
             play=play,
             metric=find_inner_metric(spec.env, spec.env_kwargs),
             weights=hash_weights(model),
             start_weights=hash_weights(start),
         ),
     )
+
+
+def _never_retried(spec: CellSpec, run: Path) -> bool:
+    """Return whether the R3L that was trained in ``run`` lost attempts, and retried none."""
+    if not (spec.run_method or spec.algorithm).startswith("r3l"):
+        return False
+    steps = read_metrics(run / "metrics.jsonl")
+    has_lost = any(step.get("lost_attempts", step.get("success", 0) < 1) for step in steps)
+    return has_lost and not any(step.get("retries") for step in steps)
 
 
 def store_change(folder: Path, warning: str) -> None:

@@ -38,12 +38,12 @@ from pz_agents.training.full_disk import FullDiskError, explain_full_disk
 from pz_agents.training.metrics import read_metrics
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
-from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.contents import named_in_code, note_writes, texts_in
 from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import PARENTS, join_differences, list_inputs
 from pz_bench.cell.outline import list_arguments, list_code
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
+from pz_bench.cell.revisions import ALGORITHM, FIRST, list_revisions
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.cell_notes import (
@@ -55,7 +55,7 @@ from pz_bench.runner.cell_notes import (
     storing_play,
 )
 from pz_bench.runner.evaluation import describe_play, evaluation_of, policy_of
-from pz_bench.runner.lookup import add_episodes, compare_with_today, pair_with_today
+from pz_bench.runner.lookup import compare_with_today, pair_with_today
 from pz_bench.runner.metering import meter_cell, meter_training
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
@@ -69,7 +69,6 @@ from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import Locked, write_atomic
 from pz_envs.imports import collect_rarely
 from pz_envs.process_child import encode, receive
-from pz_envs.textenv import TextEnv
 
 if TYPE_CHECKING:
     from pz_agents.models import LanguageModel
@@ -145,7 +144,7 @@ def measure(folder: Path) -> int:
                 note_writes(spec.player, [*list_arguments(spec), *named], folder)
                 remarks = _check_unchanged(folder, cell)
                 began += _build_model(spec, progress)
-                _carry_changes(folder)
+                _record_revisions(folder)
                 store.begin_cell(folder)
                 trains = spec.trains and not store.has_trained(folder)
                 if trains:
@@ -221,13 +220,15 @@ def _describe_input(spec: CellSpec, key: str) -> str:
     return f"`{code.get(f'{name}.0') or name or section}` changed"
 
 
-def _carry_changes(folder: Path) -> None:
-    """Keep what is wrong with the part that an earlier release measured."""
-    cell = store.read_cell(folder)
-    if not ((folder / store.TRAIN).exists() or store.read_totals(folder).turns):
+def _record_revisions(folder: Path) -> None:
+    """Give a cell today's revisions, unless it has begun. Outdated weights stay outdated."""
+    if (folder / store.TRAIN).exists() or store.read_totals(folder).turns:
         return
-    if changes := list_changes(add_episodes(folder, cell), Effect.MARK, Effect.UNRANK):
-        store.write_cell(folder, replace(cell, changes=tuple(change.name for change in changes)))
+    revisions = list_revisions(store.read_cell(folder).spec)
+    for parent in {store.parent_folder(folder, name) for name in ("sft", "trained_on")} - {folder}:
+        if ALGORITHM in store.read_cell(parent).outdated:
+            revisions[ALGORITHM] = FIRST - 1
+    _update_cell(folder, revisions=revisions)
 
 
 def _build_model(spec: CellSpec, progress: Progress) -> float:
@@ -350,8 +351,7 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None, 
         options["prompt"] = spec.protocol.get("prompt")
     policy, evaluation = policy_of(spec, source), evaluation_of(spec, source)
     if not spec.is_trained:
-        is_named = bool(spec.as_run or not spec.run_method)
-        check_tools(policy, spec.agent_kwargs, takes_own_file=is_named)
+        check_tools(policy, spec.agent_kwargs, takes_own_file=True)
     agent = load_player(policy, evaluation, model, **options)
     return agent, getattr(agent, "model", None) if spec.is_trained else model, evaluation
 
@@ -393,12 +393,6 @@ def choose_concurrency(spec: CellSpec, model: LanguageModel | None) -> int:
     return concurrency
 
 
-def _make_noting_draw(make: MakeEnv, declared: set[bool | None], env_id: str) -> TextEnv:
-    env = make(env_id)
-    declared.add(env.weighs_tasks)
-    return env
-
-
 def _evaluate(
     spec: CellSpec,
     agent: Agent,
@@ -417,22 +411,16 @@ def _evaluate(
         concurrency = default
     assert evaluation is not None
     kwargs = held_out_kwargs(agent, spec.env, evaluation.env_kwargs, concurrency)
-    make_game: MakeEnv = partial(catalog.make_env, purpose="eval", **kwargs)
+    make: MakeEnv = partial(catalog.make_env, purpose="eval", **kwargs)
     if spec.tasks or spec.protocol:
         wants_commands = getattr(agent, "needs_admissible_commands", False)
-        make_game = partial(make_cell_env, spec, evaluation.env_kwargs, wants_commands)
-    declared: set[bool | None] = set()
-    make = partial(_make_noting_draw, make_game, declared)  # an agent may pickle it
+        make = partial(make_cell_env, spec, evaluation.env_kwargs, wants_commands)
     with contextlib.closing(store.EpisodeLog(folder)) as log:
         owed = [number for number in range(spec.episodes) if number not in log.numbers]
         progress("evaluate", spec.episodes - len(owed), spec.episodes)
         trajectories = play_evaluation(agent, evaluation, owed, make=make, concurrency=concurrency)
         with contextlib.closing(trajectories):  # type: ignore[type-var]
             for trajectory in trajectories:
-                if evaluation.mean is None and (known := declared - {None}):
-                    mean = "episodes" if True in known else "tasks"
-                    evaluation = evaluation.model_copy(update={"mean": mean})
-                    _update_cell(folder, evaluation=evaluation)
                 if trajectory.status == "failed":
                     _logger.warning("episode %s failed: %s", trajectory.key, trajectory.error)
                 log.append(store.record(int(trajectory.key), trajectory, decode, decode_prompt))

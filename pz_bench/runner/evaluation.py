@@ -1,7 +1,4 @@
-"""A cell's ``Evaluation``: the matrix's tasks and limits, and the decoding of the policy's run.
-
-Unless the cell has ``as_run``, a trained model samples at its training temperature.
-"""
+"""A cell's ``Evaluation``: the matrix's tasks and limits, and the decoding of the run's verdict."""
 
 from __future__ import annotations
 
@@ -19,17 +16,14 @@ from pz_agents.evaluation.plan import (
     read_policy,
 )
 from pz_agents.policy_records.play import (
-    PlayRecord,
     read_play_record,
     read_player_record,
     record_of_settings,
 )
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.rollout.evaluation import Evaluation
-from pz_agents.sdk.arguments import select_play_settings
-from pz_agents.sdk.loading import load_object
 from pz_bench import store
-from pz_bench.cell import CellSpec, plays_trained_in_program, training_settings
+from pz_bench.cell import CellSpec, training_settings
 from pz_bench.protocol.schema import TEMPLATED
 
 PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "reflexion")
@@ -79,17 +73,11 @@ def _read_trained_policy(spec: CellSpec, source: Path | None) -> Policy:
 
 
 def evaluation_of(spec: CellSpec, source: Path | None = None) -> Evaluation:
-    """Return how a cell is played; ``source`` is as for ``policy_of``.
-
-    Its ``mean`` is None where only the game can tell it.
-    """
+    """Return how a cell is played; ``source`` is as for ``policy_of``."""
     policy = policy_of(spec, source)
-    record = policy.record if spec.as_run else _choose_record(spec, policy)
-    planned = plan_evaluation(
-        replace(policy, record=record), spec.env, spec.max_turns, spec.agent_kwargs
-    )
+    planned = plan_evaluation(policy, spec.env, spec.max_turns, spec.agent_kwargs)
     on_file = spec.env == QUESTIONS_ENV
-    instruction = record.instruction if on_file else None
+    instruction = policy.record.instruction if on_file else None
     values = {
         **{field: getattr(spec, key) for key, field in LIMITS.items()},
         "env_kwargs": {
@@ -100,27 +88,12 @@ def evaluation_of(spec: CellSpec, source: Path | None = None) -> Evaluation:
         "protocol": spec.protocol,
         "seed": spec.seed,
         "reward_function": "",
-        "mean": "episodes" if spec.as_run else None,
     }
-    if spec.as_run and spec.is_trained:
+    if spec.is_trained and not spec.protocol:
         values["seed"] = planned.seed  # after `sft`, a run has a seed of its own
         if source is not None and "max_turns" not in store.read_cell(source).given:
             values["turns"] = planned.turns  # the run's limit may have grown
-    elif planned.decoding and not (spec.as_run or policy.is_runs_agent):
-        # Unlike `eval`, a table gives such an agent the temperature too.
-        recorded = record.agent_kwargs(on_file=on_file, evaluation=True)
-        values["decoding"] = select_play_settings(load_object(policy.agent), recorded)
     return planned.model_copy(update=values)
-
-
-def _choose_record(spec: CellSpec, policy: Policy) -> PlayRecord:
-    """Return the record that a cell without ``as_run`` follows."""
-    record = policy.record
-    if not (policy.is_runs_agent or spec.algorithm in PROMPTED or plays_trained_in_program(spec)):
-        return PlayRecord()
-    if record.has_route:
-        return record
-    return record.model_copy(update={"eval_temperature": record.temperature})
 
 
 def agent_kwargs_of(spec: CellSpec, source: Path | None = None) -> dict[str, Any]:

@@ -76,10 +76,10 @@ class Job:
     it takes of a node, ``fits`` whether the node has that, ``devices`` the GPUs it was last given.
     ``changed`` says why it is measured although the store has a finished result. The state of a
     pending cell is ``owed``. Of a done cell, ``stale`` says that pz's own code has changed since,
-    and ``misplayed`` what its release got wrong in it.
+    and ``outdated`` names its parts that have a newer revision.
     ``rehearsal`` is what ``plan --rehearse`` found.
-    ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
-    ``other_versions`` say how the stored cell differs from one that would begin today.
+    ``other_defaults`` and ``other_versions`` say how the stored cell differs from one that would
+    begin today.
     ``plan`` measures ``prompts``, the ``bill``, and the turns of the game's ``longest`` episode.
     ``row_label`` is the matrix's name for its row. ``is_first``: it begins before the others.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
@@ -105,9 +105,8 @@ class Job:
     devices: tuple[str, ...] = ()
     changed: str | None = None
     stale: bool = False
-    misplayed: str = ""
+    outdated: tuple[str, ...] = ()
     rehearsal: Rehearsal | None = None
-    changes: tuple[str, ...] = ()
     other_defaults: str = ""
     other_versions: str = ""
     seal: str | None = field(default=None, compare=False)

@@ -1,13 +1,12 @@
 """Finds the stored cell that a planned one means, and says how it differs from today's.
 
-A stored cell is taken if its inputs are unchanged, no correction has made it wrong, and the user
-gave the same or its settings come to the same. Its defaults and its libraries may differ.
+A stored cell is taken if its inputs are unchanged, and the user gave the same or its settings come
+to the same. Its defaults, its libraries and its revisions may differ.
 A cell with a record of its files is compared by its outline and by that record.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import itertools
 from collections.abc import Container, Iterator, Mapping
@@ -16,11 +15,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.models.transport import drop_transport, is_equivalent
-from pz_agents.settings.earlier_runs import read_settings
 from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
-from pz_bench.cell.changes import CHANGES, find_change, find_corrections, is_before
 from pz_bench.cell.data import drop_file_arguments, normalize_inputs
 from pz_bench.cell.given import (
     DEBUG_MODE,
@@ -43,7 +40,10 @@ from pz_bench.store.sharing import read_reserved
 from pz_bench.store.spending import read_spending
 from pz_envs._formats import NewerFormatError
 from pz_envs._version import VERSION, version_key
-from pz_envs.errors import DataError, PzError
+from pz_envs.errors import DataError
+
+_STREAK_LIMITS = frozenset({"max_invalid_streak", "max_repeats"})
+"""A stored cell that has these by default stands for one without them."""
 
 
 class Found(NamedTuple):
@@ -140,17 +140,17 @@ class Lookup:
         if not cells:
             return None
         given, written = list_given(spec, parts), write_out(spec, parts)
-        unfollowed = write_out(spec.model_copy(update=spec._filled.replaced), parts)
         exact = {cell.id for cell in cells if _has_settings(cell, spec, parts)}
 
         def fits(cell: store.CellResult) -> bool:
             if cell.id in exact:
                 return True
             stored = write_out(cell.spec, cell.identity)
-            is_given = is_equivalent(cell.given, given) or is_equivalent(stored, unfollowed)
+            is_given = is_equivalent(cell.given, given)
+            unnamed = (_STREAK_LIMITS & spec._filled.limits.keys()) - cell.given.keys()
+            stored |= {name: written[name] for name in unnamed}
             is_same = is_equivalent(stored, written) or (is_given and not _is_edited(cell, spec))
-            is_same &= cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)
-            return is_same and not self._lacks_correction(cell, parts)
+            return is_same and cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)
 
         alike = sorted(
             filter(fits, cells),
@@ -168,16 +168,6 @@ class Lookup:
     def _folder(self, cell: store.CellResult) -> Path:
         return store.cell_folder(self._runs, cell.id)
 
-    def _lacks_correction(self, cell: store.CellResult, parts: Identity) -> bool:
-        """Return whether a correction came after the cell, of today's settings or of its own."""
-        needed = set(parts.get("corrections", ()))
-        if cell.spec.trains and cell.release != VERSION:
-            with contextlib.suppress(PzError):  # what its settings name may be gone
-                trained = read_settings(self._folder(cell) / store.TRAIN)
-                names = find_corrections(cell.spec, trained)
-                needed.update(n for n in names if is_before(cell.release, find_change(n).release))
-        return not needed.issubset(cell.identity.get("corrections", ()))
-
     def _has_work(self, cell: store.CellResult) -> bool:
         """Return whether to begin the cell anew would lose time or money."""
         folder = self._folder(cell)
@@ -192,12 +182,11 @@ def _is_edited(cell: store.CellResult, spec: CellSpec) -> bool:
     is_this_release = cell.release == VERSION
     if spec._filled.built_in and is_this_release:  # then only the user changes a built-in matrix
         return True
-    if spec.as_run:
-        # A row follows the run beside it, unless that would cost a training or a bill.
-        return is_this_release and not (spec.is_trained or api_models(spec))
+    # A row follows the run beside it, unless that would cost a training or a bill.
+    if is_this_release and not (spec.is_trained or api_models(spec)):
+        return True
     # The turn limit that a user's game sets is no default of pz.
-    has_other_limit = not spec.env.startswith("pz/") and cell.spec.max_turns != spec.max_turns
-    return bool(cell.spec.as_run) or has_other_limit
+    return not spec.env.startswith("pz/") and cell.spec.max_turns != spec.max_turns
 
 
 def _place(spec: CellSpec, inputs: Mapping[str, Any]) -> str:
@@ -241,7 +230,9 @@ def pair_with_today(
 def _read_settings(cell: store.CellResult, spec: CellSpec, parts: Identity) -> dict[str, Any]:
     """Return the settings in a cell's identity, in the form that ``parts`` of ``spec`` has."""
     train = align_training(cell.train, parts["spec"].get("train", {}), spec)
-    settings = cell.identity.get("spec", {})
+    stored = cell.identity.get("spec", {})
+    known = stored.keys() & {*CellSpec.model_fields, *parts["spec"]}
+    settings = {name: stored[name] for name in known}
     # An identity is never upgraded, so it lacks the arguments that a migration has written out.
     arguments = drop_file_arguments(cell.spec.env, cell.spec.env_kwargs)
     return {**settings, "env_kwargs": arguments | settings.get("env_kwargs", {}), "train": train}
@@ -251,8 +242,7 @@ def _has_settings(cell: store.CellResult, spec: CellSpec, parts: Identity) -> bo
     """Return whether a cell has the settings in ``parts``, however the user spelled them."""
     if cell.identity.get("spec", {}).get("algorithm") != parts["spec"]["algorithm"]:
         return False
-    old = [_read_settings(cell, spec, parts), cell.identity.get("corrections")]
-    new = [parts["spec"], parts.get("corrections")]
+    old, new = _read_settings(cell, spec, parts), parts["spec"]
     return canonical(drop_transport(old)) == canonical(drop_transport(new))
 
 
@@ -282,11 +272,3 @@ def read_cells(runs: Path, skipped: Container[str] = ()) -> Iterator[store.CellR
             raise
         except DataError:
             continue
-
-
-def add_episodes(folder: Path, cell: store.CellResult) -> store.CellResult:
-    """Return a cell with its episodes, if a later change may need them in ``list_changes``."""
-    if is_before(cell.release, CHANGES[-1].release):
-        with contextlib.suppress(DataError):  # `store.verify` reports it
-            return replace(cell, episodes=store.read_episodes(folder))
-    return cell

@@ -11,13 +11,12 @@ from pz_agents.methods import list_spellings
 from pz_agents.models.transport import is_equivalent
 from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
-from pz_bench.cell.changes import CHANGES, Effect, list_changes
 from pz_bench.cell.contents import locate
 from pz_bench.cell.given import PARENTS, REVISION
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.downloads import fetch_models, find_lack, refuse_jobs
 from pz_bench.runner.job import Job
-from pz_bench.runner.lookup import Lookup, add_episodes
+from pz_bench.runner.lookup import Lookup
 from pz_bench.runner.node import need_of
 from pz_bench.runner.refusals import explain_refusal
 from pz_envs._fetching import missing_for
@@ -76,7 +75,7 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
             job.state, job.reason = ("done" if cell.status == "done" else "failed"), cell.reason
             job.measured_seconds = cell.seconds if cell.status == "done" else 0.0
             if cell.status == "done":
-                _note_changes(job, folder, cell)
+                job.outdated, job.stale = cell.outdated, is_stale(cell)
             has_new_options = _has_new_transport(cell.spec, spec)
             if (retry_failed or has_new_options) and (
                 cell.status == "failed"
@@ -100,13 +99,6 @@ def read_seal(cell: store.CellResult) -> str:
     return "" if cell.status == "partial" else f"{cell.status} {cell.sha256} {cell.seconds}"
 
 
-def _note_changes(job: Job, folder: Path, cell: store.CellResult) -> None:
-    """Note in a finished job what has changed in pz since ``cell`` was measured."""
-    changes = list_changes(add_episodes(folder, cell), Effect.MARK, Effect.UNRANK)
-    job.changes, job.stale = tuple(change.name for change in changes), is_stale(cell)
-    job.misplayed = next((c.sentence for c in changes if c.effect is Effect.UNRANK), "")
-
-
 def is_stale(cell: store.CellResult) -> bool:
     """Return whether pz's own code was edited since it measured a cell; an upgrade is no edit."""
     if not cell.code or cell.code[-1] == code_version():
@@ -122,17 +114,17 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
 
     Args:
         jobs: the plan.
-        names: cell ids, algorithms, or ``all``; the name of a change for the cells that it affects,
+        names: cell ids, algorithms, or ``all``; ``outdated`` for the cells with an older revision,
             or ``defaults`` for those with other defaults.
 
     Raises:
         ConfigError: a name is not in the plan, or its cell cannot be run here.
     """
-    words = ("all", "defaults", *(change.name for change in CHANGES))
+    words = ("all", "defaults", "outdated")
     known: dict[str, set[str]] = {word: set() for word in words}
     for job in jobs if names else ():
         spec = job.spec
-        marks = (*job.changes, *["defaults"] * bool(job.other_defaults))
+        marks = ["outdated"] * bool(job.outdated) + ["defaults"] * bool(job.other_defaults)
         spellings = (*list_spellings(spec.algorithm), spec.player, spec.method)
         for name in ("all", job.id, *spellings, *marks):
             known.setdefault(name, set()).add(job.id)

@@ -17,8 +17,8 @@ from pz_agents.rollout.request_log import is_cut_reply, log_of, requests_in
 from pz_agents.types import Finish
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity
-from pz_bench.cell.changes import GRADING
 from pz_bench.cell.data import normalize_data
+from pz_bench.cell.revisions import GRADING, list_revisions
 from pz_bench.runner.evaluation import env_kwargs_of
 from pz_bench.runner.protocol_env import make_cell_env
 from pz_bench.store.sharing import claim_cell
@@ -70,8 +70,8 @@ def regrade_cell(folder: Path) -> Regraded:
             if spec.agent_kwargs.get("bare_commands"):
                 text_env(env)._takes_bare_commands = True
             episodes = tuple(_regrade_episode(env, episode) for episode in cell.episodes)
-        changes = tuple(name for name in cell.changes if name not in GRADING)
-        graded = replace(cell, regraded=VERSION, changes=changes)
+        revisions = {**cell.revisions, GRADING: list_revisions(spec)[GRADING]}
+        graded = replace(cell, regraded=VERSION, revisions=revisions)
         kept = None
         if episodes == cell.episodes:
             store.write_cell(folder, graded)

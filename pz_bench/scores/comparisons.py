@@ -9,7 +9,6 @@ from typing import Literal, NamedTuple, TypeVar
 import numpy as np
 
 from pz_bench import stats
-from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.scores.instances import (
     ANCHORS,
     FEWEST_SEEDS,
@@ -203,7 +202,8 @@ def pair_up(
 ) -> Paired | None:
     """Return the values of two rows on the instances that they share; None without any."""
     left, right = RowCells.of(left), RowCells.of(right)
-    if left.played == right.played and left.task_ids == right.task_ids and not left.conflicts:
+    is_alike = left.task_ids == right.task_ids and left.instances == right.instances
+    if is_alike and left.played == right.played and not left.conflicts:
         # The usual case. It equals the other, with what each row has computed already.
         both, rows = left, [left.means(metric), right.means(metric)]
     else:
@@ -246,8 +246,8 @@ def is_same_code(*rows: Sequence[CellResult]) -> bool:
     published = [cells for cells in players if not cells[0].needs_all_columns]
     if _has_one_code(players):
         return True
-    changes = (list_changes(cell, *Effect) for cells in players for cell in cells if cell.episodes)
-    return _has_one_code(published) and not any(changes)
+    is_outdated = any(cell.outdated for cells in players for cell in cells)
+    return _has_one_code(published) and not is_outdated
 
 
 def _has_one_code(rows: Sequence[Sequence[CellResult]]) -> bool:

@@ -1,14 +1,14 @@
-"""Why a score may not be ranked: missing seeds or episodes, failures, or other tasks."""
+"""Who has a rank. ``list_reasons`` alone decides it, and every format shows its reasons."""
 
 from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
+from pz_agents.rollout.doubts import list_doubts
 from pz_agents.sdk._external import PROGRAM
 from pz_bench.cell import canonical
-from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.scores.instances import (
     FILE_KEY,
     RowCells,
@@ -19,9 +19,13 @@ from pz_bench.store import CellResult, EpisodeRecord
 MAX_FAILURES = 0.02
 """Largest share of failed episodes with which a score is still ranked."""
 
+_EPISODES = "episodes"
+
 
 def played_by_most(cells: Sequence[CellResult]) -> dict[str, str]:
     """Return what most cells of one environment played: file -> hash, instance -> task.
+
+    ``_EPISODES`` has the most common number of episodes; of equally common ones, the highest.
 
     Where as many played one as another, cells with data files of their own decide.
     """
@@ -30,6 +34,8 @@ def played_by_most(cells: Sequence[CellResult]) -> dict[str, str]:
     most: dict[str, str] = {}
     for (key, value), _ in counts.most_common():
         most.setdefault(key, value)
+    lengths = Counter(cell.spec.episodes for cell in cells)
+    most[_EPISODES] = str(max(lengths, key=lambda count: (lengths[count], count), default=0))
     return most
 
 
@@ -54,14 +60,31 @@ def list_reasons(
             f"{failures} of {len(episodes)} episodes failed "
             f"({100 * failures / len(episodes):.1f} %, at most {100 * MAX_FAILURES:.0f} % allowed)"
         )
+    own, usual = cells[0].spec.episodes, int(played.get(_EPISODES, 0))
+    is_one_game = len({task for key, task in played.items() if key.isdigit()}) == 1
+    if own < usual and not is_one_game:
+        reasons.append(f"played only {own} of the column's {usual} episodes")
     if not _have_same_settings(cells):
         reasons.append("the seeds were run with different settings")
-    if wrong := [change for cell in cells for change in list_changes(cell, Effect.UNRANK)]:
-        reasons.append(f"begun by a release in which {wrong[0].sentence}; run it with --fresh")
-    elif any(cell.superseded for cell in cells):
+    if any(cell.superseded for cell in cells):
         reasons.append("measured with other code or files than the row has today; run it again")
+    reasons += dict.fromkeys(fault for cell in cells for fault in list_faults(cell))
+    if (cells[0].spec.model or "").partition("?")[0] != "tiny":  # whose replies are noise
+        reasons += list_doubts(episodes, counts_invalid=False)
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
+
+
+def list_faults(cell: CellResult) -> Iterator[str]:
+    """Yield why one cell's score does not measure what its row names."""
+    if cell.outdated:
+        yield f"outdated: pz has corrected its {' and '.join(cell.outdated)}"
+    if cell.agent_changed:
+        yield "learned while it was scored"
+    if cell.never_retried:
+        yield "R3L never retried"
+    if _never_asks_model(cell):
+        yield "never asked its model"
 
 
 def _have_same_settings(cells: Sequence[CellResult]) -> bool:
@@ -76,7 +99,7 @@ def _have_same_settings(cells: Sequence[CellResult]) -> bool:
     return len(resolved) == 1
 
 
-def never_asks_model(cell: CellResult) -> bool:
+def _never_asks_model(cell: CellResult) -> bool:
     """Return whether a program played a whole cell without the model whose name the row bears.
 
     Every program must be given a model, so one that needs none names `tiny` or a scripted one.

@@ -15,7 +15,7 @@ from pz_bench import stats
 from pz_bench.cell import canonical
 from pz_bench.cell.data import normalize_data
 from pz_bench.store import CellResult, EpisodeRecord
-from pz_bench.store.draws import find_draw, find_first_seeds, find_instances
+from pz_bench.store.draws import counts_tasks, find_first_seeds
 from pz_envs import catalog
 from pz_envs.families import EnvRow
 from pz_envs.seeding import derive_seed
@@ -73,9 +73,7 @@ class RowCells(list[CellResult]):
 
         Where each draw is an instance, the draws of a task are one cluster of ``origins``.
         """
-        if not self:
-            return {}
-        return find_instances(self.first_seeds, find_draw(self[0].spec, self[0].evaluation))
+        return self.first_seeds if self and counts_tasks(self[0].evaluation) else {}
 
     @cached_property
     def origins(self) -> dict[int, str]:
@@ -98,18 +96,6 @@ class RowCells(list[CellResult]):
         if metric not in self._means:
             self._means[metric] = means_by_instance(self, metric, self.instances)
         return self._means[metric]
-
-
-def share_mean(column: Sequence[CellResult]) -> list[CellResult]:
-    """Return a column's cells so that all count repeated tasks alike.
-
-    If one has `as_run`, all take the mean over episodes.
-    """
-    if any(cell.spec.as_run for cell in column):
-        return [
-            replace(cell, spec=cell.spec.model_copy(update={"as_run": True})) for cell in column
-        ]
-    return list(column)
 
 
 def find_env_row(cells: Sequence[CellResult]) -> EnvRow:

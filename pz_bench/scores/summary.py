@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter
+from statistics import fmean
 from typing import Literal
 
 import numpy as np
@@ -16,7 +17,6 @@ from pz_agents.rollout.doubts import list_doubts
 from pz_agents.rollout.evaluate import wilson
 from pz_agents.rollout.failures import is_scored
 from pz_bench import stats
-from pz_bench.cell.changes import task_set
 from pz_bench.scores.decoding import Choice, how_played, list_changed_fields
 from pz_bench.scores.eligibility import count_failures, first_reason, is_open, list_reasons
 from pz_bench.scores.instances import (
@@ -70,7 +70,7 @@ class Score:
     while training, a mean over seeds. ``best`` is, in games that count points, the mean of the
     highest score shown within 100 steps, in the family's own units, over consecutive
     episodes; None where steps were not recorded. ``pass_at`` has (k, unbiased
-    pass@k) of mathematics, each seed a sample of the instances that all seeds played. Numbers are
+    pass@k) of mathematics, from one model's samples, and a mean over trained seeds. Numbers are
     None where no episode was played. ``planned`` is the number of episodes a seed.
     ``on_training_data`` says that the row was trained on the game or tasks that it is scored on:
     on at most ``trained_tasks`` of ``evaluated_tasks`` in a seed, where they were counted.
@@ -236,7 +236,7 @@ def score(
         improve=_trained_mean(cells, "improve"),
         improve_per_base=_trained_mean(cells, "improve_per_base"),
         best=_best(cells) if row.metric == "score_norm" and not returns else None,
-        pass_at=_pass_at(_samples(cells, row.metric)) if row.family == "math" else (),
+        pass_at=_pass_at_of_models(cells, row.metric) if row.family == "math" else (),
         cut_replies=_share(episodes, "cut_replies", "replies"),
         truncated=_truncated(episodes),
         tasks=tasks,
@@ -283,12 +283,12 @@ def _is_on_training_data(cell: CellResult, row: EnvRow, *, is_game: bool) -> boo
         return cell.trained_tasks > 0
     if not spec.is_trained or source.env != spec.env:
         return False
-    trained = {**row.kwargs, **row.train_kwargs, **spec.train.get("env_kwargs", source.env_kwargs)}
+    trained = {**row.kwargs, **row.train_kwargs, **source._training_env_kwargs}
     evaluated = {**row.kwargs, **row.eval_kwargs, **spec.env_kwargs}
     if "split" in evaluated:
         # Earlier releases played the whole of a user's own file, whatever the split.
         is_own_file = row.family in ("math", "countdown") and row.dataset is None and cell.data
-        is_whole = is_own_file and task_set(cell)
+        is_whole = is_own_file and cell.earlier_tasks
         keys = ("dataset", "path", "source", *([] if is_whole else ["split"]))
         return all(trained.get(key) == evaluated.get(key) for key in keys)
     if row.family == "jericho":  # its arguments change how the one game is shown
@@ -321,7 +321,7 @@ def _samples(cells: RowCells, metric: Metric) -> stats.Floats:
     """Return [n, I]: each whole time that a seed went through the tasks is a sample of them."""
     rows: list[Mapping[int, float]] = []
     for cell in cells:
-        played = values_by_instance(cell, metric, cells.instances)
+        played = values_by_instance(cell, metric, cells.first_seeds)
         for time in range(min(map(len, played.values()), default=0)):
             rows.append({instance: values[time] for instance, values in played.items()})
     return stats.stack(rows)
@@ -415,6 +415,16 @@ def _highest(episodes: Sequence[EpisodeRecord]) -> float:
         if not episode.terminated or len(scores) >= BEST_STEPS:
             break
     return max(scores[:BEST_STEPS], default=0.0)
+
+
+def _pass_at_of_models(cells: RowCells, metric: Metric) -> tuple[tuple[int, float], ...]:
+    """Return (k, pass@k). Each training seed is another model, whose samples stay apart."""
+    if not cells[0].spec.is_trained:
+        return _pass_at(_samples(cells, metric))
+    played = (RowCells([cell]) for cell in cells if cell.episodes)
+    first, *others = (dict(_pass_at(_samples(model, metric))) for model in played)
+    shared = [k for k in first if all(k in other for other in others)]
+    return tuple((k, rounded(fmean(model[k] for model in (first, *others)))) for k in shared)
 
 
 def _pass_at(values: stats.Floats) -> tuple[tuple[int, float], ...]:

@@ -19,10 +19,12 @@ from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.rollout.evaluation import Evaluation
 from pz_bench.cell import CellSpec, cell_id, code_version
 from pz_bench.cell.given import list_given, list_inputs
+from pz_bench.cell.revisions import list_outdated
 from pz_bench.migrate import upgrade_cell, upgrade_pickled_cell
 from pz_bench.store.episodes import (
     EpisodeRecord,
     read_episodes,
+    read_scores,
     to_line,
 )
 from pz_bench.store.files import (
@@ -50,8 +52,8 @@ _OF_SUITE = (
     *("superseded", "other_defaults", "needs_all_columns", "current_data", "included"),
 )
 _OPTIONAL = (
-    *("metric", "changes", "agent_changed", "no_update", "training_cpu_seconds"),
-    *("regraded", "evaluation", "upgraded_train"),
+    *("metric", "revisions", "agent_changed", "no_update", "training_cpu_seconds"),
+    *("regraded", "evaluation", "upgraded_train", "earlier_tasks", "never_retried"),
 )
 
 
@@ -79,14 +81,16 @@ class CellResult:
     ``agent_changed``: the agent changed while it was scored.
     ``no_update``: its training has warned that it changed nothing.
     ``training_cpu_seconds`` is its training's CPU time, with child processes.
+    ``never_retried``: its R3L retried no lost attempt.
+    ``earlier_tasks`` names the release whose tasks it has played, if these are not today's.
     ``regraded`` is the release whose `pz-bench regrade` last graded its replies.
     ``evaluation`` says how its episodes are played; None until they begin.
     ``upgraded_train`` is set where ``identity`` has the training settings under other names.
     ``needs_all_columns``, ``current_data`` and ``included`` are as in ``SuiteCell``.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
-    read. ``created`` is in seconds since 1970, or 0 if unknown. ``changes`` names the rows of
-    ``pz_bench.cell.changes`` that affect the part which an earlier release measured. The suite adds
+    read. ``created`` is in seconds since 1970, or 0 if unknown. ``revisions`` are those that it
+    began with (``pz_bench.cell.revisions``). The suite adds
     ``other_defaults``, which says how its defaults differ from today's, and ``training_usd``, what
     API models billed in training.
     """
@@ -121,7 +125,7 @@ class CellResult:
     given: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
     inputs: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
     created: float = field(default=0.0, compare=False)
-    changes: tuple[str, ...] = ()
+    revisions: Mapping[str, int] = field(default_factory=dict, compare=False)
     other_defaults: str = ""
     training_usd: float | None = None
     agent_changed: bool = False
@@ -133,6 +137,13 @@ class CellResult:
     regraded: str = ""
     evaluation: Evaluation | None = field(default=None, repr=False)
     upgraded_train: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+    earlier_tasks: str = ""
+    never_retried: bool = False
+
+    @property
+    def outdated(self) -> tuple[str, ...]:
+        """Its parts, such as `game`, that pz has corrected since it began."""
+        return tuple(list_outdated(self.spec, self.revisions))
 
     @property
     def title(self) -> str:
@@ -248,10 +259,15 @@ def read_cell(folder: Path) -> CellResult:
 
 def _parse_cell(path: Path, data: bytes) -> CellResult:
     read_training = functools.partial(_read_training, path.parent)
-    upgrade = functools.partial(upgrade_cell, read_training=read_training)
+    upgrade = functools.partial(
+        upgrade_cell,
+        read_training=read_training,
+        read_episodes=functools.partial(_read_old_episodes, path.parent),
+        read_source=functools.partial(_read_source, path.parent.parent),
+    )
     values = parse_versioned(data, path, upgrade)
     spec = parse_settings(CellSpec, values.pop("spec"), str(path))
-    tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings", "changes")}
+    tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings")}
     if "evaluation" in values:
         values["evaluation"] = parse_settings(Evaluation, values["evaluation"], str(path))
     return CellResult(spec, **{**values, **tuples})
@@ -262,6 +278,20 @@ def _read_training(folder: Path) -> Mapping[str, Any]:
         return read_run_settings(folder / TRAIN) or {}
     except PzError:  # `verify` reports a damaged file
         return {}
+
+
+def _read_old_episodes(folder: Path) -> tuple[EpisodeRecord, ...]:
+    try:
+        return read_scores(folder)
+    except DataError:  # `verify` reports a damaged file
+        return ()
+
+
+def _read_source(runs: Path, identifier: str) -> CellResult | None:
+    try:
+        return read_cell(cell_folder(runs, identifier))
+    except DataError:  # a store may have only a part of a table
+        return None
 
 
 def parent_folder(folder: Path, parent: Literal["sft", "trained_on"]) -> Path:

@@ -20,7 +20,7 @@ from pz_agents.training.verdict.measures import is_clipped
 from pz_agents.types import Ids, Step, Trajectory
 from pz_bench.cell import canonical
 from pz_bench.migrate import upgrade_episode
-from pz_bench.store.draws import Draw, find_first_seeds, find_instances
+from pz_bench.store.draws import find_first_seeds
 from pz_bench.store.files import (
     EPISODES,
     VERSIONED,
@@ -344,18 +344,18 @@ class Totals(NamedTuple):
     """These two are means as a table has them."""
 
 
-def read_totals(folder: Path, draw: Draw = "uniform") -> Totals:
+def read_totals(folder: Path, by_task: bool = False) -> Totals:
     """Return the sums over a cell's episodes, which are read again only when there are more.
 
     Raises:
         DataError: a line that is not the last is broken.
     """
     path = folder / EPISODES
-    return _add_episodes(folder, path.stat().st_size, draw) if path.exists() else Totals()
+    return _add_episodes(folder, path.stat().st_size, by_task) if path.exists() else Totals()
 
 
 @functools.lru_cache(maxsize=20_000)
-def _add_episodes(folder: Path, size: int, draw: Draw) -> Totals:
+def _add_episodes(folder: Path, size: int, by_task: bool) -> Totals:
     """Return the sums over the episodes in a log of ``size`` bytes."""
     episodes = read_episodes(folder)
     good = [episode for episode in episodes if episode.status == "ok"]
@@ -367,15 +367,15 @@ def _add_episodes(folder: Path, size: int, draw: Draw) -> Totals:
         sum(episode.prompt_tokens for episode in episodes),
         sum(episode.sampled_tokens for episode in episodes),
         any(e.max_score and not is_clipped(e) for e in good) if good else bool(episodes),
-        mean_over_tasks(episodes, "score_norm", draw),
-        mean_over_tasks(episodes, "success", draw),
+        mean_of_scored(episodes, "score_norm", by_task),
+        mean_of_scored(episodes, "success", by_task),
     )
 
 
-def mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str, draw: Draw) -> float:
-    """Return the mean of a field as a table has it: over instances, with a crash as 0."""
+def mean_of_scored(episodes: Sequence[EpisodeRecord], metric: str, by_task: bool) -> float:
+    """Return the mean of a field as a table has it, with a crash as 0; see ``counts_tasks``."""
     tasks = {episode.env_seed: episode.task_id for episode in episodes if episode.task_id}
-    instances = find_instances(find_first_seeds(tasks), draw)
+    instances = find_first_seeds(tasks) if by_task else {}
     values: dict[int, list[float]] = {}
     for episode in filter(is_scored, episodes):
         instance = instances.get(episode.env_seed, episode.env_seed)

@@ -39,8 +39,7 @@ def is_scored_on_training_data(spec: CellSpec) -> bool:
     """Return whether a cell is trained on the rows of a user's file that it is scored on."""
     if not spec.is_trained or (path := find_own_file(spec.env, spec.env_kwargs)) is None:
         return False
-    source = spec.source
-    trained_with = source.train.get("env_kwargs", source.env_kwargs)
+    trained_with = spec.source._training_env_kwargs
     note = _read_split(spec) if path in trained_with.values() else None
     return note is not None and note.on_training_data
 

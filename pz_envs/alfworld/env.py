@@ -71,7 +71,6 @@ class ALFWorldEnv(TextEnv):
     """
 
     family: ClassVar[str] = "alfworld"
-    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     _human_goals: Goals | None = None
 

@@ -40,7 +40,6 @@ class ArenaEnv(TextEnv):
     """
 
     family: ClassVar[str] = "textarena"
-    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     can_copy = False
     _reset_options = ("expert",)

@@ -47,7 +47,6 @@ class BabyAIEnv(TextEnv):
     """
 
     family: ClassVar[str] = "babyai"
-    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
 
     def __init__(

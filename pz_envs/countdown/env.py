@@ -67,7 +67,6 @@ class CountdownEnv(TextEnv):
     """
 
     family: ClassVar[str] = "countdown"
-    weighs_tasks = False
     reply_tag: ClassVar[str] = "answer"
     can_snapshot: ClassVar[bool] = True
 

@@ -158,7 +158,6 @@ class GymCardsEnv(TextEnv):
     """
 
     family: ClassVar[str] = "gymcards"
-    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     _reset_options = ("expert",)
     _label: str

@@ -166,7 +166,6 @@ class JerichoEnv(InterpreterEnv):
     """
 
     family: ClassVar[str] = "jericho"
-    weighs_tasks = False
     _reset_options = ("expert",)
 
     def __init__(

@@ -63,7 +63,6 @@ class MathEnv(TextEnv):
     """
 
     family: ClassVar[str] = "math"
-    weighs_tasks = False
     reply_tag: ClassVar[str] = "answer"
     can_snapshot: ClassVar[bool] = True
 

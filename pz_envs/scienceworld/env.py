@@ -114,8 +114,7 @@ class ScienceWorldEnv(TextEnv):
         for index, (entry, _) in enumerate(self._episodes):
             indices.setdefault(entry, []).append(index)
         self._indices_by_task = list(indices.values())
-        self.weighs_tasks = draw == "task" and len(indices) > 1
-        if not self.weighs_tasks:
+        if draw != "task" or len(indices) <= 1:
             self.task_range = range(len(self._episodes))
         self._simplifications = {
             entry.name: simplification_text(simplifications, entry) for entry in indices

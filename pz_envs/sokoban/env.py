@@ -79,7 +79,6 @@ class SokobanEnv(TextEnv):
     """
 
     family: ClassVar[str] = "sokoban"
-    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     fully_observed: ClassVar[bool] = True
 

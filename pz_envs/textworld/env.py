@@ -79,7 +79,6 @@ class TextWorldEnv(InterpreterEnv):
     """
 
     family: ClassVar[str] = "textworld"
-    weighs_tasks = False
     loading_s = 60.0  # the first game that lists commands brings TextWorld with it
 
     def __init__(

@@ -40,7 +40,6 @@ class FrozenLakeEnv(TextEnv):
     """
 
     family: ClassVar[str] = "toytext"
-    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     fully_observed: ClassVar[bool] = True
     _reset_options = ("expert",)

@@ -50,7 +50,6 @@ class ExpressEnv(TextEnv):
     """
 
     family: ClassVar[str] = "twx"
-    weighs_tasks = False
     can_snapshot: ClassVar[bool] = True
     can_copy = False
 

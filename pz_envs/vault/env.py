@@ -58,7 +58,6 @@ class VaultEnv(TextEnv):
     """
 
     family = "vault"
-    weighs_tasks = False
     can_snapshot = True
 
     def __init__(

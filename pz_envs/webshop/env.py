@@ -132,7 +132,6 @@ class WebShopEnv(TextEnv):
         self._task_source = {"source": source, "num_products": num_products, "goals": goals}
         self._own_tasks = self._tasks = self._open_tasks(self._source, num_products, goals)
         self._range = self._tasks.goals.in_split(split)
-        self.weighs_tasks = draw == "faithful"
         self._sums = (
             np.cumsum(self._tasks.goals.weights(self._range)) if draw == "faithful" else None
         )

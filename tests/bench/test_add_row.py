@@ -159,12 +159,12 @@ def test_only_changed_plots_are_drawn(make_cell, tmp_path):
     assert len(list(tmp_path.iterdir())) == len(files)
 
 
-@pytest.mark.parametrize("changes", [(), ("think-switch",)])
-def test_other_code_needs_a_correction(make_cell, changes):
+@pytest.mark.parametrize("revisions", [{}, {"agent": 0}])
+def test_other_code_needs_a_correction(make_cell, revisions):
     cell = replace(make_cell("first", "pz/NumberLine-v0", [1]), release="0.8.0")
-    published = replace(cell, code=("old",), changes=changes)
+    published = replace(cell, code=("old",), revisions=revisions)
     added = replace(cell, code=("new",), needs_all_columns=True)
-    assert is_same_code([added], [published]) == (not changes)
+    assert is_same_code([added], [published]) == (not revisions)
 
 
 def test_added_row_is_ranked_only_with_every_column(make_cell):

@@ -8,10 +8,7 @@ from rich.console import Console
 
 from pz_bench import report, scores, store
 from pz_bench.claims import Claim
-from pz_bench.commands.play_notes import describe_differences
 from pz_bench.layout import PublishedRow, TableLayout
-from pz_bench.matrix import load_matrix
-from pz_bench.matrix.expansion import expand
 from pz_bench.report.content.headline import first_tables, headline
 from pz_bench.report.prose import findings, footnotes
 from pz_bench.scores.instances import clusters_of
@@ -230,13 +227,6 @@ def test_a_store_keeps_the_layout(tmp_path):
     suite = store.Suite("s", tables=TABLES, published=PUBLISHED)
     store.write_suite(tmp_path, suite)
     assert store.read_suite(tmp_path, "s") == suite
-
-
-def test_greedy_play_is_not_called_different_from_training():
-    row = {"algorithms": ["grpo"], "models": ["mini"], "environments": [LINE]}
-    row |= {"agent_kwargs": {"temperature": 0.0, "max_new_tokens": 4}, "train": {"choose": True}}
-    row["max_turns"] = 10
-    assert describe_differences(expand(load_matrix({"rows": [row]}))) is None
 
 
 def test_tasks_named_by_their_seed_in_0_4_are_compared_with_those_named_by_text(make_cell):

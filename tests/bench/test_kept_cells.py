@@ -14,7 +14,6 @@ from pz_agents.settings import presets
 from pz_agents.training.run import write_settings
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, ids, training_settings
-from pz_bench.cell.changes import CHANGES, Change, Effect, list_changes
 from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix, loading
 from pz_bench.matrix.selection import read_options
@@ -183,14 +182,12 @@ def test_a_learning_agents_model_with_other_options_makes_a_new_cell():
     assert states(plan(**row("high"))) == ["owed"]
 
 
-def test_a_rows_presets_and_a_games_turn_limit_are_defaults_too(retune, monkeypatch):
+def test_a_rows_presets_are_defaults_too(retune):
     finish(plan(presets="tiny"))
     retune()
-    monkeypatch.setattr("pz_bench.matrix.expansion.find_turn_limit", lambda *_: 77)
     (job,) = plan(presets="tiny")
     assert job.state == "done"
     assert "`train.learning_rate` was" in job.other_defaults
-    assert "and is 77" in job.other_defaults
     before = store.read_cell(RUNS / job.id).spec
     assert store.read_cell(store.create_cell(RUNS, job.spec, job.parts)).spec == before
     assert states(plan(presets="tiny", max_turns=77)) == ["owed"]
@@ -349,19 +346,6 @@ def test_a_cell_that_lost_nothing_begins_anew_with_new_libraries(upgrade):
     assert states(plan()) == ["owed"]
 
 
-def test_a_correction_counts_though_only_the_stored_defaults_were_wrong(retune, monkeypatch):
-    (job,) = plan()
-    finish([job], release="0.6.0")
-    write_settings(RUNS / job.id / store.TRAIN, settings := training_settings(job.spec))
-    retune()
-    assert states(plan()) == ["done"]
-    row = Change(
-        "x", "0.7.0", Effect.NEW_ID, "", lambda s: s.learning_rate == settings.learning_rate
-    )
-    monkeypatch.setattr("pz_bench.cell.changes.CHANGES", (*CHANGES, row))
-    assert states(plan()) == ["owed"]
-
-
 @pytest.mark.slow
 def test_an_unfinished_cell_goes_on_with_its_own_defaults(upgrade, retune, monkeypatch):
     def stop(self, phase, done, total):
@@ -391,6 +375,7 @@ def test_a_kept_policy_plays_as_it_was_trained(tmp_path):
     (tmp_path / store.TRAIN).mkdir()
     stored = {"algorithm": "grpo", "env": LINE, "max_new_tokens": 3}
     (tmp_path / store.TRAIN / "config.json").write_text(json.dumps(stored))
+    store.write_cell(tmp_path, store.CellResult(spec))
     assert agent_kwargs_of(spec, tmp_path)["max_new_tokens"] == 3
 
 
@@ -445,30 +430,6 @@ def test_a_cell_is_measured_again_when_a_users_game_gets_another_turn_limit(monk
         [job] = plan(algorithms=["random"], environments=[game.id], models=[], train={})
         assert (job.spec.max_turns, job.state) == (limit, "owed")
         finish([job])
-
-
-@pytest.mark.parametrize(
-    ("env", "train", "is_marked"),
-    [
-        ("pz/WebShop-v0", {}, True),
-        (LINE, {}, False),
-        (LINE, {"envs": ["pz/WebShop-v0"]}, True),
-    ],
-)
-def test_an_old_cell_of_priorzero_ppo_is_marked_if_a_game_has_a_parser(env, train, is_marked):
-    row = {"algorithms": ["priorzero-ppo"], "environments": [env], "train": {"steps": 1} | train}
-    [name] = finish(plan(**row), release="0.6.0")
-    cell = store.read_cell(store.cell_folder(RUNS, name))
-    assert "ppo-valid" not in cell.identity.get("corrections", ())
-    assert ("ppo-valid" in [change.name for change in list_changes(cell, Effect.MARK)]) == is_marked
-
-
-@pytest.mark.parametrize("language", [{}, {"propose": "always"}, {"kind": "generate"}])
-def test_old_priorzero_cell_is_marked_if_its_model_wrote_commands(language):
-    row = {"algorithms": ["priorzero"], "train": {"steps": 1, "language": language}}
-    [name] = finish(plan(environments=[LINE], **row), release="0.7.0")
-    marks = list_changes(store.read_cell(store.cell_folder(RUNS, name)), Effect.MARK)
-    assert ("proposals" in [change.name for change in marks]) == bool(language)
 
 
 @pytest.mark.parametrize(

@@ -5,11 +5,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from old_cells import store_old_cell
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_bench import cli, report, store
 from pz_bench.cell import CellSpec, identity
-from pz_bench.cell.changes import task_set
 from pz_bench.cli import main
 from pz_bench.store.own_files import is_scored_on_training_data
 
@@ -69,9 +69,10 @@ def test_an_old_cell_on_a_file_that_is_split_now_played_other_tasks(rows, tasks)
         algorithm="random", env="pz/Countdown-v0", env_kwargs={"source": "puzzles.jsonl"}
     )
     new = store.CellResult(spec, identity=identity(spec))
-    assert task_set(new) == ""
     old_data = {"puzzles.jsonl": new.data["puzzles.jsonl"]}
-    assert task_set(replace(new, identity={**new.identity, "data": old_data})) == tasks
+    for data, expected in ((new.data, ""), (old_data, tasks)):
+        store_old_cell(Path("cell"), replace(new, identity={**new.identity, "data": data}), 1)
+        assert store.read_cell(Path("cell")).earlier_tasks == expected
 
 
 def test_a_trained_model_has_the_name_of_its_run():

@@ -9,7 +9,6 @@ import pytest
 from pz_bench import cli, report, runner, store
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.commands import notes
-from pz_bench.commands.play_notes import describe_differences
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.changes import explain_changes
 from pz_bench.runner import cell_process, launcher
@@ -139,18 +138,12 @@ def test_the_check_finds_splits_that_overlap():
         make_env("./doors.py:Wrong", purpose="train")
 
 
-def test_a_cell_plays_as_it_was_trained_unless_the_matrix_differs():
+def test_a_cell_plays_as_its_verdict_unless_the_matrix_differs():
     train = {"max_new_tokens": 5, "temperature": 0.7, "choose": "whole"}
     (job,) = plan("grpo", train=train)
-    assert agent_kwargs_of(job.spec) == train
-    assert "temperature=0.7 (the run: 0.0)" in describe_differences([job.spec])
-    jobs = plan(
-        "grpo", train=train | {"max_turns": 200}, agent_kwargs={"temperature": 0}, seeds=[0, 1]
-    )
-    assert describe_differences([job.spec for job in jobs]) == (
-        "the table plays differently than a run's verdict: max_turns=100 (the run: 200). "
-        "--as-run plays as the verdict does"
-    )
+    assert agent_kwargs_of(job.spec) == train | {"temperature": 0.0}
+    (job,) = plan("grpo", train=train, agent_kwargs={"temperature": 1})
+    assert agent_kwargs_of(job.spec)["temperature"] == 1
 
 
 def test_training_after_sft_goes_on_as_sft_played():

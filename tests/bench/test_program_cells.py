@@ -18,7 +18,6 @@ from pz_agents.sdk.proxy import RecordingProxy
 from pz_agents.training.spending import read_bill
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, cell_id, identity, located
-from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
 from pz_bench.runner.evaluation import agent_kwargs_of
@@ -118,7 +117,7 @@ def test_a_class_of_pz_finds_the_cell_that_had_its_source_in_the_id(tmp_path):
 
 
 @pytest.mark.parametrize("is_trained", [False, True])
-def test_a_cell_whose_files_were_not_tracked_is_marked_and_measured_again(tmp_path, is_trained):
+def test_a_cell_whose_files_were_not_tracked_is_measured_again(tmp_path, is_trained):
     write({"a.py": "open('p.txt')", "p.txt": "Guess."})
     agent = "program:python a.py"
     trained = {"algorithm": "grpo", "train": {"agent": agent}} if is_trained else {}
@@ -126,7 +125,6 @@ def test_a_cell_whose_files_were_not_tracked_is_marked_and_measured_again(tmp_pa
     old = {name: part for name, part in identity(spec).items() if name != "agent_files"}
     cell = store.CellResult(spec, cell_id(old), old, "done", release="0.5.0")
     store_old_cell(store.cell_folder(tmp_path, cell.id), cell, 5)
-    assert "untracked-files" in [change.name for change in list_changes(cell, Effect.MARK)]
     assert runner.plan(tmp_path, [spec])[0].state == "owed"
 
 
@@ -220,7 +218,7 @@ def test_a_program_is_mended_trained_resumed_and_played_as_its_run(caplog):
     assert train("2").exit_code == 0
     assert "prompt.txt" in caplog.text
     spec = CellSpec(algorithm=agent, env="pz/NumberLine-v0", model="run")
-    assert agent_kwargs_of(spec) == {"temperature": 1.0, "max_new_tokens": 4}
+    assert agent_kwargs_of(spec) == {"temperature": 0.0, "max_new_tokens": 4}
 
 
 def test_a_resumed_cell_replays_the_whole_answers_of_a_program(tmp_path):

@@ -10,8 +10,7 @@ from pz_agents.cluster.placement import check_cpus
 from pz_agents.llm_rl.collector import env_factory
 from pz_agents.runtime import Resources
 from pz_agents.training.run import settings_of
-from pz_bench.cell import CellSpec, training_settings
-from pz_bench.cell.changes import find_corrections
+from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError
@@ -53,25 +52,3 @@ def test_too_few_cpus_stop_a_private_ray_and_warn_a_cluster(caplog):
     check_cpus(settings_of(private | {"resources": {"worker": {"cpus": 0}}}), runtime)
     check_cpus(settings_of(private | {"runtime": "ray:auto"}), runtime)
     assert "waits for more nodes" in caplog.text
-
-
-@pytest.mark.parametrize(
-    ("changes", "corrections"),
-    [
-        ({"algorithm": "raft", "options": {"accept": 1.0}}, ["rounded-wins"]),
-        (
-            {"algorithm": "raft-pp", "env": "pz/Vault-v0", "envs": ["pz/ScienceWorld-v0"]},
-            ["rounded-wins"],
-        ),
-        ({"algorithm": "opmd"}, []),
-        ({"algorithm": "r3l"}, ["r3l-outcome"]),
-        ({"algorithm": "r3l", "options": {"outcome": "report"}}, []),
-        ({"algorithm": "r3l", "model": "mini"}, []),
-        ({"algorithm": "r3l", "model": "tiny", "template": None}, []),
-        ({"algorithm": "r3l-trinity-fork"}, []),
-    ],
-)
-def test_only_cells_whose_number_changed_get_new_ids(changes, corrections):
-    settings = settings_of({"preset": SCIENCE, **changes})
-    spec = CellSpec(algorithm=settings.algorithm, env=settings.env)
-    assert find_corrections(spec, settings) == corrections

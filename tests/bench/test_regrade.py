@@ -1,7 +1,6 @@
 """``pz-bench regrade`` on cells that an earlier grader has scored."""
 
 import json
-from dataclasses import replace
 
 import pytest
 
@@ -10,10 +9,10 @@ from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout.evaluate import play_held_out
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity
-from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cli import main
 from pz_bench.runner.regrading import regrade_cell
 from pz_envs import replies
+from pz_envs._formats import FORMAT_KEY
 from pz_envs.errors import ConfigError
 
 API = "openai:m@http://127.0.0.1:9/v1"
@@ -45,7 +44,10 @@ def folder(tmp_path, monkeypatch):
         for episode in play_held_out(agent, spec.env, 3, env_kwargs=kwargs):
             log.append(store.record(int(episode.key), episode))
     log.close()
-    store.write_cell(folder, replace(store.finish_cell(folder, "done"), release="0.11.0"))
+    path = folder / store.CELL
+    store.finish_cell(folder, "done")
+    old = json.loads(path.read_text()) | {"release": "0.11.0", FORMAT_KEY: 11}
+    path.write_text(json.dumps(old))
     return folder
 
 
@@ -54,13 +56,12 @@ def read_wins(folder):
 
 
 def test_regrade_moves_scores_and_keeps_the_old_result(folder):
-    marks = list_changes(store.read_result(folder), Effect.MARK)
-    assert [change.name for change in marks] == ["stated-answers", "cut-replies"]
+    assert store.read_cell(folder).outdated == ("grading",)
     result = regrade_cell(folder)
     assert (len(result.gained), len(result.lost)) == (1, 1)
     assert read_wins(folder) == {"Puzzle remark?", "Puzzle plain?"}
     assert read_wins(folder / "before-regrade-1") == {"Puzzle cut?", "Puzzle plain?"}
-    assert list_changes(store.verify_cell(folder), Effect.MARK) == []
+    assert store.verify_cell(folder).outdated == ()
     assert regrade_cell(folder).kept is None
 
 

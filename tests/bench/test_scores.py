@@ -8,13 +8,12 @@ import pytest
 from old_cells import store_old_cell
 
 from pz_agents.rollout.evaluate import wilson
-from pz_agents.rollout.evaluation import Evaluation
 from pz_bench import scores, stats
 from pz_bench.cell import CellSpec
 from pz_bench.scores.eligibility import list_reasons
 from pz_bench.store import CellResult, read_result
-from pz_bench.store.draws import find_draw
-from pz_bench.store.episodes import mean_over_tasks
+from pz_bench.store.draws import counts_tasks
+from pz_bench.store.episodes import mean_of_scored
 from pz_envs import catalog
 
 COUNTDOWN = "pz/Countdown-v0"
@@ -300,6 +299,15 @@ def test_pass_at_k_is_of_mathematics_with_several_seeds(make_cell):
     assert score_of([make_cell("random", COUNTDOWN, [1, 0])] * 2).pass_at == ()
 
 
+def test_pass_at_k_keeps_trained_seeds_apart(make_cell):
+    def score(*seeds):
+        cells = [make_cell("grpo", "pz/AIME24-v0", own, seed=n) for n, own in enumerate(seeds)]
+        return score_of([over_tasks(cell, 2) for cell in cells], "pz/AIME24-v0")
+
+    assert score([1, 0], [0, 1]).pass_at == ()
+    assert score([1, 0, 0, 0], [0, 1, 0, 1]).pass_at == ((1, 0.375), (2, 0.5))
+
+
 def over_tasks(cell, count):
     """The cell as if there were only ``count`` tasks, gone through again and again."""
     episodes = [replace(each, task_id=f"task-{each.episode % count}") for each in cell.episodes]
@@ -316,9 +324,9 @@ def test_a_task_that_is_played_again_is_no_other_instance(make_cell):
     assert (found.instances, found.difference) == (5, 0.0)
 
 
-def test_unfinished_round_gives_no_task_more_weight(make_cell):
+def test_unfinished_round_counts_each_episode(make_cell):
     score = score_of([over_tasks(make_cell("random", COUNTDOWN, [1, 0, 0, 1]), 3)])
-    assert (score.value, score.success_rate) == (0.333333, 0.333333)
+    assert (score.value, score.success_rate) == (0.5, 0.5)
 
 
 @pytest.mark.parametrize(
@@ -338,18 +346,20 @@ def test_weighted_draw_keeps_its_weights(make_cell, env, kwargs, tmp_path):
     assert score.low < score_of([make_cell("expert", COUNTDOWN, [1] * 7 + [0] * 3)]).low
     paired = scores.compare([good], [poor], "success")
     assert (paired.difference, paired.instances) == (0.6, 4)
-    assert mean_over_tasks(good.episodes, "success", find_draw(good.spec, good.evaluation)) == 0.7
+    assert mean_of_scored(good.episodes, "success", counts_tasks(good.evaluation)) == 0.7
     assert score_of([draw("expert", "abca", "a")]).value == 0.333333  # they go round
     assert score_of([draw("expert", tasks, "a", COUNTDOWN, {})]).value == 0.25  # by accident
 
 
-def test_own_games_chance_repeats_count_once(make_cell):
+def test_old_cell_counts_its_chance_repeats_once(make_cell, tmp_path):
     cell = make_cell("random", "./game.py:Mine", [0, 1, 0, 0, 0, 0])
     episodes = (replace(e, task_id=t) for e, t in zip(cell.episodes, "abacaa", strict=True))
-    evaluation = Evaluation(env=cell.spec.env, mean=None)
-    cell = replace(cell, episodes=tuple(episodes), evaluation=evaluation)
+    cell = replace(cell, episodes=tuple(episodes))
+    assert score_of([cell]).value == 0.166667
+    store_old_cell(tmp_path, cell, 12, evaluation={"env": cell.spec.env, "mean": None})
+    cell = read_result(tmp_path)
     assert score_of([cell]).value == 0.333333
-    assert mean_over_tasks(cell.episodes, "success", find_draw(cell.spec, cell.evaluation)) == 1 / 3
+    assert mean_of_scored(cell.episodes, "success", counts_tasks(cell.evaluation)) == 1 / 3
 
 
 def test_the_seeds_of_a_single_game_are_its_instances(make_cell):

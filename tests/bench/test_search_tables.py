@@ -12,7 +12,6 @@ from pz_agents.training.run import settings_of
 from pz_bench import report, store
 from pz_bench.cell import CellSpec, identity, training_settings
 from pz_bench.commands.adding import find_prompting
-from pz_bench.commands.notes import list_added
 from pz_bench.commands.sides import find_side
 from pz_bench.layout import TableLayout
 from pz_bench.matrix import expand, load_matrix
@@ -119,12 +118,11 @@ def test_added_learner_avoids_a_further_tests_split(make_cell):
     assert make_row(Column("Shop", (cell,)), "planner", None)["train"] == {"env_kwargs": {}}
 
 
-@pytest.mark.parametrize("train", [{}, {"env_kwargs": {}}])
-def test_added_learner_on_scored_split_warns(train):
+def test_added_learner_avoids_the_scored_split():
     row = {"algorithms": ["drrn"], "environments": [SHOP], "env_kwargs": {"split": "test"}}
-    matrix = load_matrix({"rows": [row | {"train": train}]})
-    for selection in Selection(matrix, ["planner"]), Selection(matrix, joins_published=True):
-        assert ("trains on `test`" in "".join(list_added(selection))) == (not train)
+    [added] = Selection(load_matrix({"rows": [row]}), ["planner"]).added
+    assert added.env_kwargs["split"] == "test"
+    assert "split" not in added._training_env_kwargs
 
 
 def test_added_model_meets_no_row_without_a_language_model(monkeypatch):

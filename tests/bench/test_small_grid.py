@@ -12,7 +12,6 @@ from rich.console import Console
 from pz_bench import report
 from pz_bench.commands.measuring import _list_in_suite
 from pz_bench.commands.notes import list_left_out
-from pz_bench.commands.play_notes import describe_differences
 from pz_bench.commands.sides import _listed
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
@@ -58,10 +57,6 @@ def test_six_methods_need_no_download(no_data):
     assert players.pop("pz/Countdown-v0") == players.pop("pz/Math-v0") == written
     science = {"pz/ScienceWorld-FindNonLivingThing-v0": {*written, "unizero"}}
     assert players == (science if shutil.which("java") else {})
-
-
-def test_cells_play_as_they_were_trained(no_data):
-    assert describe_differences(expand(load_matrix("small-grid"))) is None
 
 
 def test_alfworld_without_its_games_is_left_out(no_data):

@@ -7,11 +7,11 @@ import shutil
 from dataclasses import replace
 
 import pytest
+from old_cells import store_old_cell
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_bench import report, store
 from pz_bench.cell import CellSpec, identity
-from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.layout import PublishedRow
 from pz_bench.protocol.schema import Game, Reference
 from pz_bench.report.prose.findings import opening
@@ -170,17 +170,17 @@ def test_a_row_with_hardly_a_usable_reply_says_so_where_it_is_placed(make_cell, 
 @pytest.mark.parametrize(
     ("options", "facts", "name"),
     [
-        ("", {"warnings": ("m at http://h: `temperature` is at least 0.01",)}, "sent-temperature"),
-        ("?leave_out=temperature", {}, "sent-temperature"),
         ("?api=responses", {}, "commentary"),
         ("", {"error": "TooLongError: status 504", "failure": "no_reply"}, "passing-failure"),
         ("", {}, None),
     ],
 )
-def test_a_cell_of_0_6_that_its_server_may_have_spoilt_is_marked(make_cell, options, facts, name):
+def test_a_cell_of_0_6_that_its_server_may_have_spoilt_is_outdated(
+    make_cell, options, facts, name, tmp_path
+):
     cell = make_cell("zeroshot", "pz/NumberLine-v0", [1], model=f"openai:m@http://h{options}")
     if "error" in facts:
         facts = {"episodes": (replace(cell.episodes[0], **facts),)}
-    for release, names in (("0.6.0", [name] * bool(name)), ("0.7.0", [])):
-        changes = list_changes(replace(cell, release=release, **facts), Effect.MARK)
-        assert [change.name for change in changes if change.release == "0.7.0"] == names
+    for release, parts in (("0.6.0", ("agent",) * bool(name)), ("0.7.0", ())):
+        store_old_cell(tmp_path, replace(cell, release=release, **facts), 6)
+        assert store.read_cell(tmp_path).outdated == parts

@@ -1,11 +1,9 @@
 """What a game declares: its turn limit, and how it draws its tasks."""
 
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from pz_envs import make_env
 from pz_envs._advice import list_advice
 from pz_envs._inspection import GameMaker, find_declared_limit, find_turn_limit
 
@@ -35,8 +33,6 @@ class Sized(Listed):
 
 
 class Late(Drawn):
-    weighs_tasks = True
-
     def __init__(self):
         super().__init__()
         self.default_max_turns = 5
@@ -97,9 +93,3 @@ def test_advice_fails_no_check():
 def test_slow_game_is_not_sampled(monkeypatch):
     monkeypatch.setattr("pz_envs._advice._SECONDS", -1.0)
     assert list(list_advice("./games.py:Drawn")) == []
-
-
-@pytest.mark.parametrize(("draw", "weighs"), [("uniform", False), ("faithful", True)])
-def test_webshop_declares_its_draw(draw, weighs):
-    with closing(make_env("pz/WebShop-v0", source="builtin", draw=draw)) as env:
-        assert env.weighs_tasks is weighs

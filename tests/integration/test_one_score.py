@@ -176,14 +176,11 @@ def test_all_ways_play_the_verdict(method, monkeypatch, capsys, no_plots):
 
 
 @pytest.mark.slow
-def test_other_play_is_named(capsys, caplog, no_plots):
+def test_other_play_is_named(caplog, no_plots):
     train("learn")
-    assert bench(["run", "-a", "run", "-e", "./pond.py:Pond", "-n", "2", "--jobs", "1"]) == 0
-    [line] = [line for line in capsys.readouterr().err.splitlines() if "differently" in line]
     list(pz_agents.play_held_out(pz_agents.load_agent("run"), "./pond.py:Pond", 1))
-    for text in (line, caplog.text):
-        for name in ("env_kwargs.chance", "max_turns=100", "max_repeats=20", "seed=0"):
-            assert name in text
+    for name in ("env_kwargs.chance", "max_turns=100", "seed=0"):
+        assert name in caplog.text
 
 
 @pytest.mark.slow
@@ -243,5 +240,5 @@ def test_agent_in_the_runs_folder_is_not_run(no_plots):
     Path("run/evil.py").write_text("open('was run', 'w')")
     with pytest.raises(ConfigError, match="Name that agent"):
         pz_agents.evaluate("run")
-    assert bench(["run", "-a", "run", "--as-run"]) == 2
+    assert bench(["run", "-a", "run"]) == 2
     assert not Path("was run").exists()

@@ -206,7 +206,8 @@ def test_a_run_of_grid_keeps_the_grid_of_0_7_apart(tmp_path, caplog):
 def test_a_pickled_cell_keeps_its_fields_also_from_the_list_of_0_12():
     cell = store.read_result(store.cell_folders(SAMPLES / "format-12")[0])
     assert pickle.loads(pickle.dumps(cell)) == cell
-    names = [field.name for field in fields(cell) if field.name != "upgraded_train"]
+    names = [field.name for field in fields(cell)]
+    names = names[: names.index("upgraded_train")]
     state = [getattr(cell, name) for name in names]
     state.insert(names.index("other_defaults"), ())  # findings
     state.insert(names.index("metric"), "")  # misplayed

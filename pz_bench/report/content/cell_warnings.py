@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from pz_agents.rollout.overlap import SLOW_AGENT
 from pz_bench import scores
 from pz_bench.cell import flatten_settings
-from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.given import join_differences, list_differences, list_libraries
 from pz_bench.report.content.board import Environment, Line, Remark, Row, SameWeights
 from pz_bench.store import CellResult
@@ -61,8 +60,6 @@ def collect_warnings(
 
 
 def _list_marks(cell: CellResult) -> Iterator[str]:
-    for change in list_changes(cell, Effect.MARK):
-        yield f"begun by a release in which {change.sentence}"
     if (cell.train_metrics or {}).get("last", {}).get("ignores_penalty"):
         yield "its credit rule ignores the penalty on malformed replies (`malformed_penalty`)"
 

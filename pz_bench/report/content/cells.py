@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import statistics
 from collections.abc import Sequence
 
@@ -24,7 +25,6 @@ NOT_RUN = "not run"
 NO_RESULT = "no result"
 NOT_RANKED = "not ranked"
 TRAINED_ON = "seen in training"
-CHANGED = "agent changed"
 
 
 def row_label(row: Row) -> Cell:
@@ -73,9 +73,8 @@ def score_cell(row: Row, column: Environment, *, marks_training: bool = True) ->
     if column.shows_deviation:
         text, title = text.partition(" [")[0] + write_deviation(score.seed_values, column), text
     marks = (
-        (NOT_RANKED, score.status == "unranked"),
+        (f"{NOT_RANKED}: {_shorten(score.reason or '')}", score.status == "unranked"),
         (TRAINED_ON, score.on_training_data and marks_training),
-        (CHANGED, score.agent_changed),
     )
     note = ", ".join(words for words, applies in marks if applies)
     bar = Bar(score.value, score.low, score.high)
@@ -141,3 +140,8 @@ def metric_name(column: Environment) -> str:
 def link(column: Environment) -> str:
     """Return the name of the definition of the environment's score."""
     return f"score-{column.family}"
+
+
+def _shorten(reason: str) -> str:
+    """Return the first cause of why a score has no rank, without its details."""
+    return re.split(r"; | \(|: ", re.sub(r"^seeds? [\d, ]+: ", "", reason))[0]

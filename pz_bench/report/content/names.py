@@ -26,9 +26,9 @@ from pz_agents.models.files.folders import folder_label
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench import scores
 from pz_bench.cell import CellSpec, canonical, flatten_settings, short_model
-from pz_bench.cell.changes import is_before, task_set
 from pz_bench.cell.contents import locate, map_texts, texts_in
 from pz_bench.cell.places import map_paths
+from pz_bench.cell.revisions import is_before
 from pz_bench.report.content.namesakes import tell_apart, with_folders
 from pz_bench.report.content.variants import Variants
 from pz_bench.scores.decoding import how_played
@@ -81,13 +81,13 @@ def _fullness(cell: CellResult) -> tuple[Any, ...]:
 
 
 def task_set_namer(cells: Sequence[CellResult]) -> Callable[[CellResult], str]:
-    """Return ``task_set`` for one table: empty for a set that meets no other in any column."""
+    """Return ``earlier_tasks`` for one table: empty for a set that meets no other in any column."""
     columns: dict[str, set[str]] = {}
     for cell in cells:
         if cell.identity:
-            columns.setdefault(tasks_name(cell), set()).add(task_set(cell))
+            columns.setdefault(tasks_name(cell), set()).add(cell.earlier_tasks)
     mixed = {name for names in columns.values() if len(names) > 1 for name in names}
-    return lambda cell: name if (name := task_set(cell)) in mixed else ""
+    return lambda cell: cell.earlier_tasks if cell.earlier_tasks in mixed else ""
 
 
 def stand_in(cell: CellResult) -> _Edition | None:

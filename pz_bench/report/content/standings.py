@@ -17,7 +17,7 @@ from pz_bench.report.content.board import Leaderboard, Line, Placing, Standings,
 from pz_bench.report.content.names import cells_by_row, name_arms, stand_in
 from pz_bench.report.prose.lists import listed
 from pz_bench.scores import MAX_FAILURES, portable, rounded, rounded_or_none, standing
-from pz_bench.scores.eligibility import count_failures, is_open, never_asks_model
+from pz_bench.scores.eligibility import count_failures, is_open, list_faults
 from pz_bench.store import CellResult
 from pz_envs import catalog
 from pz_envs._editions import edition_of
@@ -135,7 +135,7 @@ def _read_row(label: str, name: str, cells: Sequence[CellResult], reference: Ref
     for cell in cells:
         game = games.get(cell.column_label or catalog.find(cell.spec.env).title)
         is_broken = count_failures(cell.episodes) > MAX_FAILURES * len(cell.episodes)
-        if game is None or is_open(cell) or is_broken or never_asks_model(cell):
+        if game is None or is_open(cell) or is_broken or any(list_faults(cell)):
             continue
         changes = standing.find_changes(cell, game)
         played.measure.update(changes.measure)

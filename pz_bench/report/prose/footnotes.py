@@ -12,10 +12,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from pz_bench import scores
-from pz_bench.cell.changes import find_change
 from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Remark, Row
 from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS, OtherDefaults, TrainingLog
-from pz_bench.report.content.cells import CHANGED, NO_RESULT, TRAINED_ON, return_text
+from pz_bench.report.content.cells import NO_RESULT, TRAINED_ON, return_text
 from pz_bench.report.content.game_tables import points_notes
 from pz_bench.report.content.headline import HIGHEST, explain_search, is_pairwise, shows_success
 from pz_bench.report.content.names import EARLIER_MARK
@@ -73,9 +72,9 @@ def notes(
         )
     marked = {row.earlier_tasks for row in board.rows}
     sentences += [
-        f"{EARLIER_MARK}: {find_change(name).sentence}. Never ranked against the other rows."
+        f"{EARLIER_MARK}: release {name} played other tasks. Never ranked against the other rows."
         if name in marked
-        else f"This table has cells {find_change(name).sentence}. New cells are not comparable."
+        else f"This table has the tasks of release {name}. New cells are not comparable."
         for name in board.task_sets
     ]
     sentences += _training_data(board)
@@ -149,10 +148,6 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
         (
             f"In {route_games}, RL learns one route: the best that training found.",
             bool(routes),
-        ),
-        (
-            f"{CHANGED.capitalize()}: it did so while it was scored; its warning has the remedy.",
-            any(score.agent_changed for score in shown),
         ),
         (f"{scores.TINY_LABEL}.", any(row.tiny for row in board.rows)),
         (

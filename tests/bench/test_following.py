@@ -1,4 +1,4 @@
-"""The key `as_run`, and what a table says where it plays otherwise."""
+"""A table plays a run as its verdict did, and the run's column follows."""
 
 import json
 from dataclasses import replace
@@ -9,20 +9,17 @@ from typer.testing import CliRunner
 
 import pz_bench
 from pz_agents import cli
-from pz_agents.rollout.evaluation import NO_LIMIT
+from pz_agents.rollout.episode import NO_LIMIT
 from pz_bench import runner, store
-from pz_bench.cell import identity
-from pz_bench.cell.changes import Effect, list_changes
+from pz_bench.cell import identity, training_settings
 from pz_bench.cell.given import list_given
 from pz_bench.cli import main
-from pz_bench.commands import notes
-from pz_bench.commands.play_notes import describe_differences, describe_unequal_rows
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import read_options
 from pz_bench.runner.evaluation import evaluation_of
 
 LINE, SOKOBAN = "pz/NumberLine-v0", "pz/Sokoban-v0"
-TRAIN = {"as_run": True, "choose": True, "temperature": 3.0, "max_turns": 4, "steps": 1}
+TRAIN = {"choose": True, "temperature": 3.0, "max_turns": 4, "steps": 1}
 
 PARITY = """
 from pz_envs.seeding import generator
@@ -37,10 +34,6 @@ class Parity(TextEnv):
     def _advance(self, command):
         won = command == ("even", "odd")[int(self._task_id) % 2]
         return Outcome("Over.", score=float(won), reward=float(won), terminated=True, success=won)
-
-
-class Weighted(Parity):
-    weighs_tasks = True
 """
 
 
@@ -65,7 +58,6 @@ def test_column_follows_its_run():
     assert {(item.turns, item.mean) for item in evaluations} == {(4, "episodes")}
     assert trained.decoding["temperature"] == 0
     assert untrained.agent_kwargs == trained.decoding
-    assert (describe_differences(specs), describe_unequal_rows(specs)) == (None, None)
 
 
 def test_untrained_row_plays_as_a_run_of_recommended():
@@ -78,14 +70,6 @@ def test_given_values_stay():
     specs = cells(["grpo", "zeroshot"], max_repeats=2, agent_kwargs={"temperature": 0.5})
     for evaluation in map(evaluation_of, specs):
         assert (evaluation.repeats, evaluation.flatten()["temperature"]) == (2, 0.5)
-    assert "temperature=0.5 (the run: 0.0), max_repeats=2" in describe_differences(specs)
-
-
-def test_matrix_can_refuse():
-    specs = cells(["grpo", "zeroshot"], as_run=False)
-    assert evaluation_of(specs[0]).decoding["temperature"] == 3
-    assert "temperature=3.0 (the run: 0.0)" in describe_differences(specs)
-    assert "temperature (1.0 or 3.0) in NumberLine" in describe_unequal_rows(specs)
 
 
 def test_other_model_keeps_its_decoding():
@@ -93,27 +77,18 @@ def test_other_model_keeps_its_decoding():
     rows += [{"algorithms": ["zeroshot"], "models": ["tiny", "scripted:+"]}]
     matrix = {"rows": [row | {"environments": [LINE]} for row in rows]}
     assert [spec.agent_kwargs for spec in expand(load_matrix(matrix))] == [{}] * 3
-    _, local, served = expand(load_matrix(matrix, ["as_run=true"]))
-    assert (local.agent_kwargs["choose"], served.agent_kwargs) == (True, {"temperature": 0})
 
 
 def test_added_row_follows_the_run():
     row = {"algorithms": ["grpo"], "environments": [LINE], "models": ["mini"], "train": TRAIN}
     [added] = select(matrix={"rows": [row]}, agents=["random"]).added
-    assert (added.as_run, added.max_turns) == (True, 4)
+    assert added.max_turns == 4
 
 
-def test_search_ignores_repeats():
-    train = {"as_run": True, "preset": "smoke", "max_turns": 30}
-    for spec in cells(["unizero", "random"], train=train):
-        assert (spec.max_turns, spec.max_repeats) == (30, NO_LIMIT)
-
-
-@pytest.mark.parametrize("as_run", [True, False])
-def test_tests_have_their_own_turn_limit(as_run):
+def test_tests_have_their_own_turn_limit():
     tests = [{"environments": [SOKOBAN], "episodes": 2}]
-    source, further = cells(["grpo"], tests=tests, as_run=as_run)
-    assert (source.max_turns, further.max_turns) == (4 if as_run else 10, 100)
+    source, further = cells(["grpo"], tests=tests)
+    assert (source.max_turns, further.max_turns) == (4, 100)
     assert further.source == source
     assert {spec.max_turns for spec in cells(["grpo"], tests=tests, max_turns=7)} == {7}
 
@@ -124,26 +99,6 @@ def test_follower_is_measured_again_beside_a_run():
     assert main(["run", "-a", "zeroshot", "-e", LINE, "--model", "mini", "-n", "1"]) == 0
     _, beside = cells(["grpo", "zeroshot"], episodes=1)
     assert [job.state for job in runner.plan(Path("runs"), [alone, beside])] == ["done", "owed"]
-
-
-@pytest.mark.parametrize(("game", "mean"), [("Parity", None), ("Weighted", "episodes")])
-def test_cell_records_the_games_draw(game, mean, capsys):
-    Path("game.py").write_text(PARITY)
-    assert main(["run", "-a", "first", "-e", f"./game.py:{game}", "-n", "20", "--jobs", "1"]) == 0
-    [folder] = store.cell_folders(Path("runs"))
-    assert store.read_cell(folder).evaluation.mean == mean
-    results = pz_bench.load("adhoc")
-    is_plain_mean = results.to_frame().value.item() == pytest.approx(
-        results.episodes().success.mean()
-    )
-    assert is_plain_mean == (mean == "episodes")
-    assert ("repeated tasks count once" in capsys.readouterr().err) != is_plain_mean
-
-
-def test_own_row_warns_of_its_test_split():
-    row = {"algorithms": ["grpo"], "environments": [SOKOBAN], "models": ["mini"]}
-    selection = select(matrix={"rows": [row]}, overrides=["env_kwargs.split=test"])
-    assert "grpo trains on `test`" in "".join(notes.list_added(selection))
 
 
 def test_model_spares_a_scripted_control():
@@ -170,47 +125,15 @@ def test_readme_matrix_scores_as_eval(capsys, no_plots):
     assert not scores
 
 
-def test_old_test_column_is_marked(make_cell):
-    source = {"env": LINE, "episodes": 1}
-    cell = make_cell("grpo", SOKOBAN, [1], model="mini", trained_on=source, max_turns=10)
-    for given, is_marked in (({}, True), ({"max_turns": 10}, False)):
-        changes = list_changes(replace(cell, release="0.11.0", given=given), Effect.MARK)
-        assert ("test-turns" in [change.name for change in changes]) == is_marked
-
-
-@pytest.mark.parametrize("given", [None, {"seed": 0}])
-def test_cell_of_an_earlier_release_is_kept(given):
-    """Its `given` is another where it came from a matrix that includes this one."""
-    runs = Path("runs")
-    for spec in cells(["grpo", "zeroshot"], as_run=False):
-        folder = store.create_cell(runs, spec, identity(spec))
-        cell = replace(store.finish_cell(folder, "done"), release="0.11.0")
-        store.write_cell(folder, cell if given is None else replace(cell, given=given))
-    for job in runner.plan(runs, cells(["grpo", "zeroshot"])):
-        assert (job.state, "as_run" in job.other_defaults) == ("done", True)
-
-
-def test_refusal_finds_no_cell_that_was_played_as_run():
-    [spec] = cells(["grpo"])
-    store.finish_cell(store.create_cell(Path("runs"), spec, identity(spec)), "done")
-    [job] = runner.plan(Path("runs"), cells(["grpo"], as_run=False))
-    assert job.state == "owed"
-
-
 def test_runs_keep_their_own_columns():
     for name, kwargs in (("near", {}), ("far", {"max_position": 7})):
         settings = {"algorithm": "unizero", "env": LINE, "env_kwargs": kwargs, "max_turns": 4}
         Path(name).mkdir()
         Path(name, "config.json").write_text(json.dumps(settings | {"seed": 3}))
-    specs = select(agents=["near", "far"], as_run=True).cells
-    assert [spec.env_kwargs for spec in specs] == [{}, {}, *[{"max_position": 7}] * 2]
-    [named] = select(agents=["far"], envs=[LINE], as_run=True).cells
+    specs = select(agents=["near", "far"]).cells
+    assert [spec.env_kwargs for spec in specs] == [{}, {"max_position": 7}] * 2
+    [named] = select(agents=["far"], envs=[LINE]).cells
     assert (named.env_kwargs, named.seed, named.max_turns) == ({"max_position": 7}, 3, 4)
-
-
-def test_flag_without_a_run_is_named():
-    specs = select(agents=["random"], envs=[LINE], as_run=True).cells
-    assert "played by a trained run" in describe_differences(specs)
 
 
 def test_sft_before_a_test_has_no_given_turn_limit():
@@ -230,3 +153,56 @@ def test_stored_test_with_its_sources_limit_is_kept():
         folder = store.create_cell(runs, spec, identity(spec))
         store.write_cell(folder, replace(store.finish_cell(folder, "done"), release="0.11.0"))
     assert [job.state for job in runner.plan(runs, [trained, tested])] == ["done", "done"]
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "train"), [("grpo", TRAIN), ("unizero", {"preset": "smoke"})]
+)
+def test_no_score_has_a_limit_on_repeats(algorithm, train):
+    for evaluation in map(evaluation_of, cells([algorithm, "random"], train=train)):
+        assert (evaluation.repeats, evaluation.invalid_streak) == (NO_LIMIT, NO_LIMIT)
+
+
+def test_score_is_the_mean_over_episodes():
+    Path("game.py").write_text(PARITY)
+    assert main(["run", "-a", "first", "-e", "./game.py:Parity", "-n", "20", "--jobs", "1"]) == 0
+    results = pz_bench.load("adhoc")
+    assert results.episodes().task_id.nunique() < 20
+    assert results.to_frame().value.item() == pytest.approx(results.episodes().success.mean())
+
+
+@pytest.mark.parametrize(
+    ("train", "split"), [({}, None), ({"env_kwargs": {"split": "dev"}}, "dev")]
+)
+def test_rows_split_never_reaches_training(train, split):
+    keys = {"environments": [SOKOBAN], "env_kwargs": {"split": "test"}, "train": TRAIN | train}
+    [spec] = cells(["grpo"], **keys)
+    assert training_settings(spec).env_kwargs.get("split") == split
+    assert evaluation_of(spec).env_kwargs["split"] == "test"
+
+
+def preset_cells(**keys):
+    train = {"preset": "r3l-countdown"}
+    return cells(["grpo", "random"], environments=["pz/Countdown-v0"], train=train, **keys)
+
+
+def test_column_takes_the_arguments_of_its_training():
+    trained, control, *_ = specs = preset_cells(players=[{"agent_kwargs": {"temperature": 0.3}}])
+    assert training_settings(trained).env_kwargs["tries"] == 3
+    assert [spec.env_kwargs["tries"] for spec in specs] == [3, 3, 3]
+    assert control.source == trained
+
+
+def test_exact_game_trains_with_the_columns_arguments():
+    trained, control = preset_cells(exact_game=True)
+    assert trained.env_kwargs == control.env_kwargs == {}
+    assert training_settings(trained).env_kwargs["tries"] == 1
+
+
+def test_stored_run_keeps_its_arguments_beside_given_ones_but_not_its_split():
+    settings = {"algorithm": "unizero", "env": SOKOBAN, "max_turns": 4}
+    settings["env_kwargs"] = {"size": 6, "boxes": 1, "split": "train"}
+    Path("run").mkdir()
+    Path("run/config.json").write_text(json.dumps(settings))
+    specs = select(agents=["run", "random"], overrides=["env_kwargs.size=7"]).cells
+    assert [spec.env_kwargs for spec in specs] == [{"size": 7, "boxes": 1}] * 2
