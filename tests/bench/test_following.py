@@ -172,7 +172,7 @@ def test_score_is_the_mean_over_episodes():
 
 
 @pytest.mark.parametrize(
-    ("train", "split"), [({}, None), ({"env_kwargs": {"split": "dev"}}, "dev")]
+    ("train", "split"), [({}, None), ({"env_kwargs": {"split": "valid"}}, "valid")]
 )
 def test_rows_split_never_reaches_training(train, split):
     keys = {"environments": [SOKOBAN], "env_kwargs": {"split": "test"}, "train": TRAIN | train}
@@ -201,8 +201,8 @@ def test_exact_game_trains_with_the_columns_arguments():
 
 def test_stored_run_keeps_its_arguments_beside_given_ones_but_not_its_split():
     settings = {"algorithm": "unizero", "env": SOKOBAN, "max_turns": 4}
-    settings["env_kwargs"] = {"size": 6, "boxes": 1, "split": "train"}
+    settings["env_kwargs"] = {"size": 6, "boxes": 1, "split_by": "room", "split": "train"}
     Path("run").mkdir()
     Path("run/config.json").write_text(json.dumps(settings))
     specs = select(agents=["run", "random"], overrides=["env_kwargs.size=7"]).cells
-    assert [spec.env_kwargs for spec in specs] == [{"size": 7, "boxes": 1}] * 2
+    assert [spec.env_kwargs for spec in specs] == [{"size": 7, "boxes": 1, "split_by": "room"}] * 2

@@ -57,7 +57,8 @@ def test_known_error_outdates_only_the_cells_before_it(
     algorithm, env, settings, before, corrected, part, make_cell, tmp_path
 ):
     cell = make_cell(algorithm, env, [0], **settings)
-    hashed = {"algorithm": algorithm, "train": {"steps": 1} if cell.spec.is_trained else {}}
+    train = {"steps": 1} if cell.spec.is_trained else {}
+    hashed = {"algorithm": algorithm, "env": env, "train": train}
     cell = replace(cell, identity={"spec": hashed, "first_env_seed": 0, "data": {}})
     for release, outdated in ((before, (part,)), (corrected, ())):
         store_old_cell(tmp_path, replace(cell, release=release), 12)
