@@ -286,18 +286,23 @@ def train(
 
 
 def _start_line(settings: RunSettings, folder: Path) -> str:
-    """Return what is about to be trained, and where."""
+    """Return what is about to be trained, where, and what pz has chosen for it."""
     from pz_agents.algorithms import short_name
     from pz_agents.methods import method_name
-    from pz_agents.settings.report import describe_language_model, name_presets
+    from pz_agents.settings.report import describe_choices, describe_language_model, name_presets
 
     model, presets = describe_language_model(settings), name_presets(settings, folder)
     further = (getattr(share, "env", share) for share in getattr(settings, "envs", ()))
     envs = ", ".join(dict.fromkeys((settings.env, *further)))
-    return (
-        f"{short_name(method_name(settings.resolved()))} on {envs} | {model} | "
-        f"presets {presets or 'recommended'} | steps {settings.steps} | folder {folder}"
+    parts = (
+        f"{short_name(method_name(settings.resolved()))} on {envs}",
+        model,
+        presets and f"presets {presets}",
+        f"steps {settings.steps}" + (f", minutes {settings.minutes:g}" if settings.minutes else ""),
+        f"folder {folder}",
+        describe_choices(settings),
     )
+    return " | ".join(filter(None, parts))
 
 
 def _bench(settings: Any, folder: Path) -> None:

@@ -16,6 +16,7 @@ from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.runtime.deadline import start_clock
 from pz_agents.settings.given import name_objects
+from pz_agents.settings.report import describe_choices
 from pz_agents.training.steps import OnProgress
 from pz_agents.training.verdict import PolicyPath
 from pz_envs._file_journal import record_files
@@ -111,6 +112,8 @@ def train(
         contextlib.ExitStack() as stack,
     ):
         chosen = add_default_engine(run.settings)
+        if choices := describe_choices(chosen):
+            _logger.warning("%s", choices)
         if plan:
             check_memory(chosen, _logger.info, override="plan=False")
         if on_progress is None and _logger.getEffectiveLevel() == logging.WARNING:

@@ -16,7 +16,7 @@ from pz_agents.models.files.commits import keep_commits
 from pz_agents.models.prices import parse_price
 from pz_agents.priorzero.served import is_served
 from pz_agents.settings.given import read_config
-from pz_agents.settings.report import describe_choices, list_remarks
+from pz_agents.settings.report import list_remarks
 from pz_agents.training.inputs import find_stored_commits, find_working_folder
 from pz_agents.training.own_code import check_stored_code
 from pz_agents.training.run_folder import check_run_folder
@@ -57,7 +57,7 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
         stack.enter_context(keep_commits(find_stored_commits(folder, resume, from_run)))
         prices = dict(map(parse_price, options.get("prices") or ()))
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
-        for remark in filter(None, [describe_choices(settings), *list_remarks(settings)]):
+        for remark in list_remarks(settings):
             report(remark)
         yield Run(settings, folder, resume)
 
