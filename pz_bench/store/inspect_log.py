@@ -9,8 +9,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from pz_bench.store import CellResult, EpisodeRecord
-from pz_bench.store.draws import find_draw
-from pz_bench.store.episodes import mean_over_tasks
+from pz_bench.store.draws import counts_tasks
+from pz_bench.store.episodes import mean_of_scored
 
 
 def name_log(cell: CellResult) -> str:
@@ -77,7 +77,7 @@ def to_inspect(cell: CellResult) -> str:
 def _mean(cell: CellResult, name: str) -> dict[str, Any]:
     mean = {
         "name": "mean",
-        "value": mean_over_tasks(cell.episodes, name, find_draw(cell.spec, cell.evaluation)),
+        "value": mean_of_scored(cell.episodes, name, counts_tasks(cell.evaluation)),
     }
     return {"name": name, "scorer": name, "metrics": {"mean": mean}}
 
