@@ -194,10 +194,7 @@ class Steps:
         elif reason == "minutes":
             announce(f"{text} of {settings.steps}: the time is up (`minutes={settings.minutes:g}`)")
         elif reason in ("converged", "max_env_steps"):
-            if getattr(settings, "warm_start", None):  # such a run usually ends so
-                announce(f"{text}: {self.trainer.explain_stop()}")
-            else:
-                _logger.warning("%s: %s", text, self.trainer.explain_stop())
+            announce(f"{text}: {self.trainer.explain_stop()}")
 
     def _is_finished(self) -> bool:
         return (self.folder / checkpoint.FINISH).exists() or bool(self.trainer.find_stop_reason())
