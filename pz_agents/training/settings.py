@@ -177,7 +177,8 @@ class RunSettings(Settings):
                     f"{cls.__name__} only checks settings, and applies no `preset`. Take "
                     "pz_agents.training.run.settings_of"
                 )
-        return cls._complete(dict(values))
+        own = {"algorithm": cls.own_algorithm} if cls.own_algorithm else {}
+        return cls._complete({**own, **values})
 
     @classmethod
     def _read_given(cls, values: Mapping[str, Any]) -> dict[str, Any]:

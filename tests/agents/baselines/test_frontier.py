@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from written_out import written_out
 
 from pz_agents.acting import collector
 from pz_agents.acting._rooms import Rooms
@@ -38,7 +39,7 @@ SMALL = {
 
 def settings(algorithm, **changes):
     shared = {"env": HOUSE, "steps": 2, "turns_per_step": 23, "max_turns": 14, "save_every": 1}
-    return load_trainer(algorithm).Settings(**{**shared, **SMALL[algorithm], **changes})
+    return written_out(load_trainer(algorithm).Settings, shared | SMALL[algorithm] | changes)
 
 
 def rooms_of(*turns):

@@ -4,6 +4,7 @@ import json
 
 import numpy as np
 import pytest
+from written_out import written_out
 
 from pz_agents.acting._rooms import Rooms
 from pz_agents.algorithms import load_trainer
@@ -197,7 +198,8 @@ class Cell(TextEnv):
 def test_an_episode_ends_when_it_has_long_had_nothing_to_try(tmp_path):
     def lengths(patience):
         trainer = load_trainer("graph")
-        settings = trainer.Settings(
+        settings = written_out(
+            trainer.Settings,
             env=f"{__name__}:Cell",
             turns_per_step=60,
             max_turns=20,
@@ -215,7 +217,8 @@ def test_an_episode_ends_when_it_has_long_had_nothing_to_try(tmp_path):
 
 def test_an_episode_ends_soon_after_the_horizon_of_the_best_path(tmp_path):
     trainer = load_trainer("graph")
-    settings = trainer.Settings(
+    settings = written_out(
+        trainer.Settings,
         env=f"{__name__}:Cell",
         turns_per_step=400,
         max_turns=200,

@@ -10,6 +10,7 @@ import pytest
 import torch
 from stopping import stop_at
 from stored_samples import store_config
+from written_out import written_out
 
 from pz_agents.acting.actor import ActorAgent
 from pz_agents.algorithms import load_trainer
@@ -46,7 +47,7 @@ def settings(model, algorithm="priorzero", **changes):
         "learner": {"learning_rate": 5e-3, "target_rate": 0.1, "batch_windows": 16},
         "replay": {"horizon": 2},
     }
-    return load_trainer(algorithm).Settings.model_validate(values | changes)
+    return written_out(load_trainer(algorithm).Settings, values | changes)
 
 
 def with_record(model, folder, **record):

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from written_out import written_out
 
 import pz_agents
 from pz_agents.acting.root_prior import ActionScores
@@ -81,7 +82,7 @@ class NumberedHouse(House):
 def settings(algorithm="unizero", **changes):
     small = {"env": LOCK, "preset": "exploring", "steps": 1, "turns_per_step": 150, "max_turns": 12}
     small |= {"network": {"embed": 32, "buckets": 256}, "slots": 2, "verdict_episodes": 0}
-    return load_trainer(algorithm).Settings(**small | changes)
+    return written_out(load_trainer(algorithm).Settings, small | changes)
 
 
 def collect(folder, prior=None, env=LOCK, **parts):

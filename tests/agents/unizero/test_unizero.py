@@ -19,7 +19,6 @@ from pz_agents.errors import AgentError
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
-from pz_agents.settings.report import list_remarks
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import settings_of, train
@@ -324,14 +323,17 @@ def test_an_agent_without_a_trained_folder_says_how_to_train(tmp_path):
 
 
 @pytest.mark.parametrize("algorithm", ["unizero", "priorzero"])
-def test_the_preset_cpu_is_the_default_and_other_sizes_name_it(algorithm):
+def test_the_preset_cpu_is_the_plain_method_and_steps_choose_no_network(algorithm):
     given = {"algorithm": algorithm, "env": "pz/NumberLine-v0", "device": "cpu"}
-    bare, paper = settings_of(given), settings_of(given | {"steps": 3})
-    assert bare == settings_of(given | {"preset": "cpu"})
-    assert bare.learner.absorbing
+    small = settings_of(given | {"preset": "cpu"})
+    assert (small.variant, small.network.embed, small.learner.absorbing) == ("plain", 64, True)
+    paper = settings_of(given | {"variant": "plain", "steps": 3})
     assert paper.network.embed >= 512
     assert not paper.learner.absorbing
-    assert "--preset recommended" in list_remarks(paper)[0]
+    latent = given | {"world_model": "latent"}
+    bare, short = settings_of(latent), settings_of(latent | {"steps": 3})
+    assert bare.variant != "plain"
+    assert (short.variant, short.network) == (bare.variant, bare.network)
 
 
 def test_presets_are_laid_under_what_is_given():
