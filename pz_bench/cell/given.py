@@ -21,7 +21,7 @@ from pz_bench.cell.data import drop_file_arguments
 from pz_bench.cell.ids import DEFAULT_TASKS, Identity, flatten_settings
 from pz_bench.cell.places import map_paths, paths_in
 from pz_bench.cell.programs import PROGRAM_FILES
-from pz_bench.cell.spec import Spec
+from pz_bench.cell.spec import Spec, drop_chosen
 from pz_envs._version import PACKAGES
 from pz_envs.catalog import engine_module, find
 from pz_envs.errors import ConfigError
@@ -68,6 +68,8 @@ def list_given(spec: Spec, parts: Identity) -> dict[str, Any]:
     train = {name: values["train"][name] for name in _given_names(spec.train, filled.train)}
     sources = {"presets": filled.presets, "built_in": filled.built_in, DEBUG_MODE: _is_debug(spec)}
     given = {name: values[name] for name in _given_names(values, filled.limits)}
+    if spec.sft:
+        given["sft"] = drop_chosen(given["sft"])
     given.get("trained_on", {}).pop("max_turns", None)  # only pz writes it
     given["agent_kwargs"] = {
         name: values["agent_kwargs"][name] for name in spec._given_agent_kwargs

@@ -26,6 +26,15 @@ from pz_envs._editions import edition_of
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
 
+CHOSEN = "auto_chosen"
+"""A key of a cell's `train` and `sft`: the names of the settings there that pz has chosen."""
+
+
+def drop_chosen(train: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a cell's `train` or `sft` without the machine, and what pz has chosen for it."""
+    chosen = {CHOSEN, "preset_gpus", *train.get(CHOSEN, ())}
+    return {name: value for name, value in train.items() if name not in chosen}
+
 
 class CellSettings(Settings):
     """How a cell is played and trained; a matrix sets these for many cells at once."""
@@ -116,7 +125,7 @@ class Filled:
 
     Attributes:
         limits: of the evaluation, such as ``max_turns``.
-        train: training settings, from a row's `presets`, from `auto` or from a built-in matrix.
+        train: training settings, from a row's `presets`, from a rule or from a built-in matrix.
         presets: the row's `presets`.
         built_in: names the built-in matrix and its row, if all of `train` is that row's.
         agent_kwargs: the decoding that it has taken from a run beside it.
@@ -216,7 +225,8 @@ class Spec(CellSettings):
         source = self.source
         if not self.sft:
             return source
-        return source.model_copy(update=changes)._with_filled(Filled(source._filled.limits))
+        chosen = {name: self.sft[name] for name in self.sft.keys() - drop_chosen(self.sft)}
+        return source.model_copy(update=changes)._with_filled(Filled(source._filled.limits, chosen))
 
     def _with_filled(self, filled: Filled) -> Self:
         spec = self.model_copy()
@@ -350,9 +360,8 @@ class Spec(CellSettings):
     def slot(self) -> tuple[str, ...]:
         """The place in a table that this cell fills; a newer cell of the same slot replaces it."""
         source = [self.source.env, self.source.env_kwargs] if self.trained_on else []
-        train = {name: value for name, value in self.train.items() if name != "preset_gpus"}
-        settings = [self.agent_kwargs, self.env_kwargs, train, *source]
-        settings += [self.sft] if self.sft else []
+        settings = [self.agent_kwargs, self.env_kwargs, drop_chosen(self.train), *source]
+        settings += [drop_chosen(self.sft)] if self.sft else []
         settings += [self._task_keys] if self._task_keys else []
         kwargs = json.dumps(settings, sort_keys=True)
         return (self.player, self.model or "", short_name(self.env), str(self.seed), kwargs)

@@ -12,13 +12,10 @@ from pz_agents import algorithms
 from pz_agents.policy_records.play import PlayRecord, read_play_record, record_of_settings
 from pz_agents.settings import resolve
 from pz_bench.cell.contents import map_texts
-from pz_bench.cell.spec import Spec, uses_model
+from pz_bench.cell.spec import CHOSEN, Spec, uses_model
 from pz_bench.protocol.schema import TEMPLATED
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
-
-CHOSEN = "auto_chosen"
-"""A key of a cell's `train`: the names of the settings there that pz has chosen."""
 
 
 def training_settings(spec: Spec) -> Any:

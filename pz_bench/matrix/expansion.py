@@ -32,8 +32,7 @@ from pz_bench.cell import (
 )
 from pz_bench.cell.contents import full_path, locate
 from pz_bench.cell.outputs import note_import_writes
-from pz_bench.cell.spec import Filled
-from pz_bench.cell.training import CHOSEN
+from pz_bench.cell.spec import CHOSEN, Filled
 from pz_bench.matrix.following import Games, find_runs, follow_runs, list_games, train_in_column
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_row, excludes_env, match_environments

@@ -38,7 +38,7 @@ def test_stored_cell_keeps_its_template_and_limit_and_is_not_the_default_one():
     assert cell_id(stored) != cell_id(today)
     assert list_inputs(spec, stored) != list_inputs(spec, today)
     values = {"spec": spec.model_dump(mode="json"), "identity": stored}
-    cell = upgrade_cell(values, 12, dict)
+    cell = upgrade_cell(values, 12, dict, list, lambda source: None)
     kept = {"template": "chat", "max_new_tokens": 512}
     assert cell["spec"]["agent_kwargs"] == cell["given"]["agent_kwargs"] == kept
 

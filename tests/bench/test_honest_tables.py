@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
+from pz_agents.rollout.evaluation import Evaluation
 from pz_bench import report, scores, store
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
@@ -245,4 +246,6 @@ def test_repeated_task_counts_although_its_first_episode_is_not_scored(make_cell
     cell = make_cell("random", "pz/NumberLine-v0", [0, 1, 1])
     first, *rest = (replace(e, task_id=task) for e, task in zip(cell.episodes, "aba", strict=True))
     cell = replace(cell, episodes=(replace(first, status="failed", failure="filtered"), *rest))
-    assert clusters_of([cell]) == ["pz/NumberLine-v0 a", "pz/NumberLine-v0 b"]
+    assert clusters_of([cell]) == ["pz/NumberLine-v0 b", "pz/NumberLine-v0 a"]
+    by_task = replace(cell, evaluation=Evaluation(env=LINE, mean="tasks"))
+    assert clusters_of([by_task]) == ["pz/NumberLine-v0 a", "pz/NumberLine-v0 b"]

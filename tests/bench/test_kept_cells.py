@@ -17,6 +17,7 @@ from pz_bench.cell import CellSpec, ids, training_settings
 from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix, loading
 from pz_bench.matrix.selection import read_options
+from pz_bench.migrate import upgrade_cell
 from pz_bench.runner import cell_process
 from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_envs import _inspection
@@ -250,7 +251,9 @@ def test_a_cell_with_other_names_of_settings_is_found_without_a_mark():
 
 
 def test_a_repeated_cell_is_explained_by_what_the_user_changed(capsys, retune):
-    store_with_other_names(*plan(), status="done")
+    (job,) = plan()
+    folder = store_with_other_names(job, status="done")
+    store.write_suite(RUNS, store.Suite("m", cells=(store.SuiteCell(folder.name, job.spec),)))
     retune()
     assert plan_matrix(capsys, ROW | {"episodes": 6})["changed"] == "`episodes` was 5 and is 6"
 
@@ -281,6 +284,15 @@ def test_further_evaluations_and_trainings_stay_with_the_cell_that_is_kept(upgra
     jobs = plan(["defaults"], **row)
     assert [job.id for job in jobs] == [job.spec.id for job in jobs]
     assert not any(job.other_defaults for job in jobs)
+
+
+def test_sft_and_its_successor_are_kept_where_pz_would_choose_another_rate(monkeypatch):
+    row = {"sft": {"steps": 1}}
+    finish(stored := plan(**row))
+    monkeypatch.setattr("pz_agents.settings.rules.policy.imitation_rate", lambda *_, **__: 0.123)
+    jobs = plan(**row)
+    assert [(job.id, job.spec.slot) for job in jobs] == [(job.id, job.spec.slot) for job in stored]
+    assert "`train.learning_rate` was" in jobs[0].other_defaults
 
 
 def test_the_cell_that_fresh_has_measured_is_the_one_that_is_kept(upgrade):
@@ -405,11 +417,11 @@ def test_debug_mode_counts_as_given_where_it_chooses_a_preset(
     retune()
     assert states(plan(**row)) == ["done"]
     monkeypatch.setenv("DEBUG_MODE", then)
-    assert states(plan(**row)) == ["done" if algorithm == "grpo" else "owed"]
+    assert states(plan(**row)) == ["owed" if algorithm == "priorzero-ppo" else "done"]
 
 
 @pytest.mark.parametrize(("first", "then"), [("1", "0"), ("0", "1")])
-@pytest.mark.parametrize("algorithm", ["priorzero-ppo", "unizero"])
+@pytest.mark.parametrize("algorithm", ["priorzero-ppo", "priorzero"])
 def test_an_old_cell_shows_debug_mode_by_its_preset(monkeypatch, algorithm, first, then):
     row = {"algorithms": [algorithm], "train": {}}
     monkeypatch.setenv("DEBUG_MODE", first)
@@ -420,6 +432,13 @@ def test_an_old_cell_shows_debug_mode_by_its_preset(monkeypatch, algorithm, firs
     assert states(plan(**row)) == ["done"]
     monkeypatch.setenv("DEBUG_MODE", then)
     assert states(plan(**row)) == ["owed"]
+
+
+@pytest.mark.parametrize(("preset", "had_it"), [("", True), ("cpu", False)])
+def test_old_unizero_shows_debug_mode_by_its_lack_of_a_preset(preset, had_it):
+    values = {"spec": {"algorithm": "unizero", "env": LINE}, "release": "0.6.0"}
+    cell = upgrade_cell(values, 6, lambda: {"preset": preset}, list, lambda source: None)
+    assert ("debug_mode" in cell["given"]) == had_it
 
 
 def test_a_cell_is_measured_again_when_a_users_game_gets_another_turn_limit(monkeypatch):

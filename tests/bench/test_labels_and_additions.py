@@ -9,6 +9,7 @@ import pytest
 from rich.console import Console
 
 from pz_bench import runner, store
+from pz_bench.cell.spec import drop_chosen
 from pz_bench.cli import main
 from pz_bench.commands import notes, status
 from pz_bench.matrix import expand, label_cells, load_matrix
@@ -94,14 +95,16 @@ def select(algorithms=(), environments=(), overrides=()):
 
 def test_a_new_algorithm_gets_the_tasks_and_settings_of_the_row_like_it():
     grpo, dapo, expert = select(["grpo", "dapo", "expert"], [LINE], ["train.steps=2"])
-    assert dapo == grpo.model_copy(update={"algorithm": "dapo"})
+    assert drop_chosen(dapo.train) == drop_chosen(grpo.train) == {"steps": 2}
+    assert dapo == grpo.model_copy(update={"algorithm": "dapo", "train": dapo.train})
     assert (expert.env_kwargs, expert.episodes, expert.agent_kwargs) == (grpo.env_kwargs, 9, {})
     assert [spec.env for spec in select(["expert"])] == [CARDS, LINE]
 
 
 def test_a_new_environment_is_played_by_the_algorithms_that_can():
     grpo, random = select(environments=[SUMS])  # it lists no commands for `graph`
-    assert (grpo.env, grpo.env_kwargs, grpo.train, grpo.episodes) == (SUMS, {}, {"steps": 7}, 9)
+    assert (grpo.env, grpo.env_kwargs, grpo.episodes) == (SUMS, {}, 9)
+    assert drop_chosen(grpo.train) == {"steps": 7}
     assert random.algorithm == "random"
     assert [(spec.algorithm, spec.env) for spec in select(["grpo"], [CARDS])] == [("grpo", CARDS)]
     with pytest.raises(ConfigError, match="Did you mean `grpo`"):
@@ -113,7 +116,8 @@ def test_an_algorithm_in_another_column_takes_its_model_and_budget_and_keeps_its
     grpo = TRAINED | {"environments": SUMS, "models": "mini"}
     grpo["train"] = {"steps": 3, "options": {"beta": 0.1}}
     (added,) = Selection(load_matrix({"rows": [raft, grpo]}), ["raft"], [SUMS]).added
-    assert (added.model, added.train) == ("mini", {"steps": 3, "options": {"top_frac": 0.5}})
+    assert added.model == "mini"
+    assert drop_chosen(added.train) == {"steps": 3, "options": {"top_frac": 0.5}}
 
 
 @pytest.mark.parametrize("env", [LINE, SUMS])

@@ -252,7 +252,7 @@ def test_the_starter_plays_four_games_that_need_no_data():
         *((row, game) for row in ("grpo", "zeroshot") for game in games[:3]),
         *(("planner", game) for game in games[2:]),
     }
-    assert {"unizero", "priorzero"} <= {cell.method for cell in required}
+    assert {"unizero", "planner"} <= {cell.method for cell in required}
     assert all(cell.max_turns > 1 for cell in required)
     own_rows = load_matrix("starter")._drop_included().rows
     assert [row.environments for row in own_rows if row.optional] == [("pz/Zork1-v0",)]

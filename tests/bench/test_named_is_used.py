@@ -131,7 +131,7 @@ OVERRIDES = {
     "max_turns=9": lambda cell: cell.max_turns == 9,
     "train.group_size=5": lambda cell: cell.train.get("group_size") == 5,
     "train.options.beta=0.3": lambda cell: cell.train.get("options", {}).get("beta") == 0.3,
-    "sft.steps=2": lambda cell: cell.sft == {"steps": 2},
+    "sft.steps=2": lambda cell: (cell.sft or {}).get("steps") == 2,
 }
 
 

@@ -29,6 +29,7 @@ from pz_bench.cell import CellSpec, canonical, flatten_settings, short_model
 from pz_bench.cell.contents import locate, map_texts, texts_in
 from pz_bench.cell.places import map_paths
 from pz_bench.cell.revisions import is_before
+from pz_bench.cell.spec import drop_chosen
 from pz_bench.report.content.namesakes import tell_apart, with_folders
 from pz_bench.report.content.variants import Variants
 from pz_bench.scores.decoding import how_played
@@ -505,11 +506,8 @@ def player_settings(cell: CellResult) -> dict[str, Any]:
     spec = cell.spec
     source = tasks_name(cell, spec.source) if spec.trained_on else None
     trained_on = {"trained_on": source} if source and source != tasks_name(cell) else {}
-    sft = {"sft": spec.sft} if spec.sft else {}
-    # A computed preset's name stands for these.
-    chosen = {"preset_gpus", "auto_chosen", *spec.train.get("auto_chosen", ())}
-    train = {name: value for name, value in spec.train.items() if name not in chosen}
-    settings = {**train, **spec.agent_kwargs, **trained_on, **sft}
+    sft = {"sft": drop_chosen(spec.sft)} if spec.sft else {}
+    settings = {**drop_chosen(spec.train), **spec.agent_kwargs, **trained_on, **sft}
     return _shorten_paths(cell, settings) if cell.folders else settings
 
 
