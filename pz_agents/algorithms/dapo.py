@@ -115,7 +115,8 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     played = len({name for name, reward in zip(names, rewards, strict=True) if reward == reward})
     lengths = [item.sampled_tokens for item in trajectories]
     penalties = overlong_penalty(lengths, options.overlong_limit, options.overlong_cache)
-    shaped = rewards + options.overlong_factor * penalties
+    penalties = options.overlong_factor * penalties
+    shaped = rewards + penalties
     shaped[~group_advantages(rewards, names).used] = np.nan
     advantages = group_advantages(shaped, names, scale=options.scale)
     overlong = np.array([is_overlong(item) for item in trajectories], np.bool_)

@@ -28,6 +28,8 @@ pytestmark = pytest.mark.timeout(240)
 
 SMALL = (
     "--set",
+    "verdict_episodes=0",
+    "--set",
     "groups_per_step=1",
     "--set",
     "group_size=2",
@@ -221,6 +223,7 @@ def test_a_bar_is_taken_away_before_an_error_that_came_before_the_first_step(
     monkeypatch.setenv("COLUMNS", "200")
     flags = ["--env", "pz/Countdown-v0", "--model", str(micro), "--steps", "1"]
     flags += ["--set", "max_new_tokens=4", "--set", "groups_per_step=1", "--set", "group_size=2"]
+    flags += ["--set", "verdict_episodes=0"]
     done = run("train", *flags, "--out", str(tmp_path / "run"), "--resume", "must")
     assert done.returncode == 2
     # What is written after the last line that was erased stays on the screen.
@@ -258,6 +261,7 @@ def test_the_option_model_names_priorzeros_language_model(run):
 def test_a_file_says_what_flags_say_and_flags_win(run, tmp_path):
     flags = run(
         "train", "--algorithm", "r3l", "--env", "pz/ALFWorld-v0", "--model", "tiny",
+        "--set", "env_kwargs.source=generated",
         "--set", "options.alpha=2", "--set", "learning_rate=2e-4", "--print-config",
     )  # fmt: skip
     config = json.loads(flags.stdout)
@@ -265,11 +269,11 @@ def test_a_file_says_what_flags_say_and_flags_win(run, tmp_path):
     toml, yaml = tmp_path / "run.toml", tmp_path / "run.yaml"
     toml.write_text(
         'algorithm = "r3l"\nenv = "pz/ALFWorld-v0"\nmodel = "tiny"\nlearning_rate = 2e-4\n'
-        "[options]\nalpha = 2\n"
+        "[options]\nalpha = 2\n[env_kwargs]\nsource = 'generated'\n"
     )
     yaml.write_text(
         "algorithm: r3l\nenv: pz/ALFWorld-v0\nmodel: tiny\nlearning_rate: 2e-4\n"
-        "options: {alpha: 2}\nout: ignored\n"
+        "options: {alpha: 2}\nenv_kwargs: {source: generated}\nout: ignored\n"
     )
     for path in (toml, yaml):
         assert run("train", "--config", str(path), "--print-config").stdout == flags.stdout
@@ -365,7 +369,7 @@ def test_a_terminal_is_asked_and_shown_a_bar_with_the_epoch(run, micro, tmp_path
     arguments = (
         "train", "--algorithm", "ppo", "--model", str(micro), "--out", str(tmp_path / "run"),
         "--set", f"datasets=[{{path: {data}, output: answer}}]", "--set", "groups_per_step=2",
-        "--set", "group_size=1", "--set", "max_new_tokens=3",
+        "--set", "group_size=1", "--set", "max_new_tokens=3", "--preset", "none",
     )  # fmt: skip
     assert run(*arguments, "--epochs", "0.5").returncode == 0
     ours, theirs = pty.openpty()
@@ -434,7 +438,16 @@ def test_a_run_begins_with_the_policy_and_the_tasks_of_another(run, tmp_path, mo
     monkeypatch.setattr("pz_agents.training.run.plot_metrics", lambda *given: [])
     start = ("train", "--from", str(tmp_path), "--print-config")
     assert "folder of a finished run" in run(*start).stderr
-    sft = ("--algorithm", "sft", "--preset", "countdown3", "--steps", "1", "--out", str(tmp_path))
+    sft = (
+        "--algorithm",
+        "sft",
+        "--preset",
+        "none,countdown3",
+        "--steps",
+        "1",
+        "--out",
+        str(tmp_path),
+    )
     assert run("train", *sft).returncode == 0
     policy = str(tmp_path / "policy")
     values = json.loads(run(*start).stdout)
@@ -452,7 +465,7 @@ def test_a_run_begins_with_the_merged_weights_of_an_adapter(run, tmp_path, monke
     from pz_agents.models import load_model
 
     monkeypatch.setattr("pz_agents.training.run.plot_metrics", lambda *given: [])
-    sft = ("train", "--algorithm", "sft", "--preset", "countdown3", "--steps", "1")
+    sft = ("train", "--algorithm", "sft", "--preset", "none,countdown3", "--steps", "1")
     models = ["tiny"]
     for name, rate in (("first", 0.01), ("second", 1e-9)):
         changes = ("--set", "lora_rank=2", "--set", f"learning_rate={rate}")

@@ -23,6 +23,7 @@ HYBRID = {"algorithm": "priorzero-ppo", "preset": "debug", "env": "pz/Detective-
 LANGUAGE = {"env": "pz/Countdown-v0", "steps": 1}
 UNIZERO = {
     "algorithm": "unizero",
+    "preset": "none",
     "env": "pz/Sokoban-v0",
     "steps": 2,
     "slots": 2,
@@ -139,6 +140,7 @@ def test_paths_in_settings_lead_from_where_the_search_was_started(tmp_path, monk
     monkeypatch.chdir(tmp_path)  # Ray runs a trial in a folder of its own
     base = {
         "datasets": [{"path": "rows.jsonl", "output": "answer"}],
+        "preset": "none",
         "steps": 1,
         "groups_per_step": 1,
         "group_size": 2,

@@ -121,8 +121,9 @@ def play(
     group_size=4,
     options=None,
 ):
+    model = model or mind()
     context = RolloutContext(
-        agent=agent or ZeroShot(model or mind(), max_new_tokens=64),
+        agent=agent or ZeroShot(model, template=model.template, max_new_tokens=64),
         make_env=lambda env_id: make_env(),
         limits=Limits(turns=turns),
         seed=3,

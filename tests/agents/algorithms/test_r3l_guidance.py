@@ -40,6 +40,11 @@ def test_guidance_is_a_message_at_a_pivot_above_0(pivot, guidance, place):
     assert [m["role"] for m in messages].count("user") == 4
 
 
+def test_guidance_begins_the_observation_in_the_default_template():
+    model = mind()
+    assert told(guided_messages(model, agent=ZeroShot(model, max_new_tokens=64))) == [(5, "user")]
+
+
 @pytest.mark.parametrize("refuses", [True, False])
 def test_guidance_joins_the_observation_where_the_template_has_no_later_system_message(refuses):
     model = mind()
@@ -58,7 +63,7 @@ def test_guidance_joins_the_observation_where_the_template_has_no_later_system_m
 @pytest.mark.parametrize("history", [0, 1, 2])
 def test_guidance_stays_in_view_once_when_old_turns_are_dropped(history):
     model = mind(reflection=report(1), wrong_at=3)
-    found = play(agent=ZeroShot(model, max_new_tokens=64, history=history))
+    found = play(agent=ZeroShot(model, template="chat", max_new_tokens=64, history=history))
     for step in found[GUIDED].steps[1:]:
         assert len(told(model.messages(step.sample.prompt_ids))) == 1
 
@@ -69,7 +74,7 @@ def test_retries_are_scored_in_one_call_and_only_where_needed(needed):
     model.score_batch = lambda requests: (
         calls.append(len(requests)) or [[np.full(len(ids), -0.25)] for _, (ids,) in requests]
     )
-    agent = ZeroShot(model, max_new_tokens=64)
+    agent = ZeroShot(model, template="chat", max_new_tokens=64)
     context = RolloutContext(agent, lambda _: SavedDoors(), Limits(turns=8), 3, 4, 4, options_of())
     played = list(reflect_retry(replace(context, needs_log_probs=needed), TASKS))
     assert calls == ([4] if needed else [])

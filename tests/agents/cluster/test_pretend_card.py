@@ -26,7 +26,7 @@ def language(values="", algorithm="grpo"):
     usual += "reward_function=pz_agents.llm_rl.gpu_check:alternate "
     return [
         "--preset",
-        "debug",
+        "none,debug",
         "--model",
         "MICRO",
         "--algorithm",
@@ -44,12 +44,13 @@ KL = "options.beta=0.01"
 ENGINE = "engines=1 colocate_all=true"
 SMALL = (
     "slots=2 network.embed=32 network.heads=2 network.layers=1 network.buckets=256 "
-    "learner.batch_windows=4 search.simulations=2 save_every=1 eval_episodes=1 eval_every=1"
+    "learner.batch_windows=4 search.simulations=2 save_every=1 eval_episodes=1 eval_every=1 "
+    "verdict_episodes=0"
 )
 AUTO = "learner.precision=auto language_learner.precision=auto"
 PAPER = f"{AUTO} {ENGINE} text_encoder='' phase=sequential language.max_new_tokens=3"
 ORZ = f"precision=auto {ENGINE} groups_per_step=2 max_new_tokens=3 sft_weight=0.5"
-IMPROVING = f"{SMALL} episodes_per_step=2 reader=hidden max_updates=2 verdict_episodes=0"
+IMPROVING = f"{SMALL} variant=improve episodes_per_step=2 reader=hidden max_updates=2"
 TAUGHT = (
     "model=mini warm_start.steps=0 teaching.steps=2 teaching.trial=false episodes_per_step=8 "
     "teaching.tokens_per_step=200 verdict_episodes=2"
@@ -64,17 +65,15 @@ LAYOUTS = {
     "ranks offloaded": language("offload=true"),
     "trl": language(f"backend=trl {KL}"),
     "trl fsdp": language(f"backend=trl {ENGINE} {KL} trl.fsdp=true"),
-    "unizero": world_model("unizero", "", f"{SMALL} episodes_per_step=2"),
+    "unizero": world_model("unizero", "", f"{SMALL} variant=plain episodes_per_step=2"),
     "priorzero paper": world_model("priorzero", "paper,debug", PAPER),
     "priorzero recommended": world_model("priorzero", "recommended", IMPROVING),
-    "priorzero taught": world_model("priorzero", "recommended", TAUGHT),
+    "planner taught": world_model("planner", "", TAUGHT),
 }
 MORE_LAYOUTS = {
-    "priorzero taught ranks": world_model(
-        "priorzero", "recommended", f"{TAUGHT} {ENGINE} learner_ranks=0"
-    ),
-    "priorzero taught lora": world_model(
-        "priorzero", "recommended", f"{TAUGHT} {ENGINE} language_learner.lora_rank=4"
+    "planner taught ranks": world_model("planner", "", f"{TAUGHT} {ENGINE} learner_ranks=0"),
+    "planner taught lora": world_model(
+        "planner", "", f"{TAUGHT} {ENGINE} language_learner.lora_rank=4"
     ),
     "priorzero recommended lora": world_model(
         "priorzero", "recommended,lora", f"{IMPROVING} {ENGINE}"
@@ -151,7 +150,7 @@ def test_a_layout_trains_saves_and_resumes(train, name):
 )
 def test_tutored_model_guides_the_search(train, placed):
     values = f"{TAUGHT} {placed} teaching.guided_steps=1 teaching.hindsight_episodes=20 max_turns=8"
-    words = world_model("priorzero", "recommended", values)
+    words = world_model("planner", "", values)
     run = train(words, steps=[3], env="lamps:DarkLamps")
     assert not run["faults"]
     assert not run["failed"], run["output"]

@@ -153,7 +153,7 @@ def test_data_show_names_what_eval_refuses(pz, tmp_path, flag):
 
 @pytest.mark.parametrize("key", ["output", "datasets.0.output", "datasets.output"])
 def test_a_column_is_named_with_set(pz, key):
-    values = json.loads(pz(f"train --data a.csv --set {key}=sum --print-config").out)
+    values = json.loads(pz(f"train --data a.csv --model tiny --set {key}=sum --print-config").out)
     assert (values["datasets"][0]["output"], values["datasets"][0]["split"]) == ("sum", "both")
 
 

@@ -275,7 +275,8 @@ def test_grpo_trains_on_data_too_and_a_reward_function_sees_the_rows_columns(
 
 def test_the_command_line_takes_files(files, capsys):
     # What typer does between a script's arguments and the command, and nothing more.
-    arguments = ["train", "--data", files[0], "--data", files[1], "--steps", "1", "--print-config"]
+    arguments = ["train", "--data", files[0], "--data", files[1], "--model", "tiny"]
+    arguments += ["--steps", "1", "--print-config"]
     with pytest.raises(DataError, match=r"sums\.jsonl:1: nothing pays.*Present: prompt, sum"):
         app(arguments[:-1], standalone_mode=False)
     paid = ["--set", f"reward_function={__file__}:kinds_and_lengths"]

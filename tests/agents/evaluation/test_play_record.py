@@ -19,6 +19,7 @@ from pz_agents.training.run import settings_of, train
 from pz_envs._formats import NewerFormatError
 
 SMALL = {"model": "mini", "steps": 1, "groups_per_step": 1, "group_size": 2, "eval_episodes": 4}
+SMALL["verdict_episodes"] = 0
 VALUES = {
     "choose": [True, "whole", False],
     "template": ["compact", "chat", "brief"],
@@ -145,6 +146,7 @@ def test_rows_are_asked_in_every_later_stage_as_imitation_taught_them(episodes, 
     rows = tmp_path / "sums.csv"
     rows.write_text("q,gold\n" + "".join(f"What is {n} + 1?,{n + 1}\n" for n in range(40)))
     common = ("--data", rows, "--steps", 1, "--set", "eval_episodes=all")
+    common += ("--set", "verdict_episodes=0")
     common += ("--set", "input=q", "--set", "output=gold", "--set", "learning_rate=1e-12")
     pz("train", "--algorithm", "sft", "--model", "mini", "--out", tmp_path / "sft", *common)
     pz("train", "--from", tmp_path / "sft", "--out", tmp_path / "rl", *common)
@@ -191,7 +193,7 @@ class Own(ZeroShot):
 def test_eval_plays_a_users_agent_as_its_run_did(choose, episodes, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "own.py").write_text(OWN_AGENT)
-    play = {"choose": choose, "max_new_tokens": 2, "max_turns": 3, "verdict_episodes": 0}
+    play = {"choose": choose, "max_new_tokens": 2, "max_turns": 3}
     given = {**SMALL, **play, "model": "tiny", "env": "pz/NumberLine-v0", "agent": "./own.py:Own"}
     train(settings_of(given, "test"), tmp_path / "run")
     said = pz("eval", "--agent", tmp_path / "own.py", "--model", "run", "-n", 4).stderr

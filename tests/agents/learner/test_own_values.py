@@ -39,7 +39,7 @@ def micro(micro, tmp_path_factory):
 def play(micro, loss=None, **changes):
     """Return a batch of episodes, the learner of the model that played them, and a context."""
     values = {"env": "pz/NumberLine-v0", "model": str(micro), "precision": "float32", **SMALL}
-    settings = settings_of({"algorithm": "grpo", **values, **changes}, __name__)
+    settings = settings_of({"preset": "none", "steps": 1, **values, **changes}, __name__)
     with contextlib.closing(Player(settings)) as player:
         episodes = [decode(encode(item)) for item in player.play(1)]
     learner = PolicyUpdater(player.policy.network, settings, loss)

@@ -62,8 +62,8 @@ def lab(tmp_path_factory):
     config = json.loads((model / "config.json").read_text())
     config |= {"max_position_embeddings": 8192, "pz_template": "chat"}
     (model / "config.json").write_text(json.dumps(config))
-    sizes = {"groups_per_step": 2, "group_size": 8, "max_turns": 4}
-    return {"env": f"{folder}/lab.py:Lab", "model": str(model), **sizes}
+    sizes = {"preset": "none", "steps": 1, "groups_per_step": 2, "group_size": 8, "max_turns": 4}
+    return {"env": f"{folder}/lab.py:Lab", "model": str(model), "template": "chat", **sizes}
 
 
 def rehearse(values):
@@ -110,7 +110,7 @@ def test_a_heap_that_cannot_hold_a_workers_games_is_named(lab):
 
 def test_the_tokens_are_those_of_a_real_run():
     values = {"env": "pz/FrozenLake-v0", "groups_per_step": 2, "group_size": 4, "max_turns": 2}
-    values["choose"] = True
+    values |= {"algorithm": "grpo", "choose": True}
     with contextlib.closing(Player(settings_of(values))) as player:
         real = measure_prompts(player.play(1))[0]
     assert rehearse(values).tokens == pytest.approx(real, rel=0.2)

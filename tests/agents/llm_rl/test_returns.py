@@ -166,16 +166,16 @@ def test_policy_stops_at_its_recorded_score(tmp_path):
     assert {(episode.score, episode.truncated) for episode in played} == {(10.0, "stopped")}
 
 
-@pytest.mark.parametrize(("returns", "temperature"), [(True, 0.1), (False, 1.0)])
-def test_table_plays_a_route_as_evaluation_does(returns, temperature):
+@pytest.mark.parametrize("returns", [True, False])
+def test_table_plays_a_route_as_evaluation_does(returns):
     train = {"return_to_states": returns, "temperature": 1.0, "eval_temperature": 0.1}
     row = {"algorithms": ["grpo"], "environments": [CAVE], "models": ["mini"], "train": train}
     [spec] = expand(Matrix(name="m", rows=[row]))
-    assert agent_kwargs_of(spec)["temperature"] == temperature
+    assert agent_kwargs_of(spec)["temperature"] == 0.1
 
 
 def build(env=CAVE, **given):
-    return resolve({"env": env, "preset": "recommended", **given}, "test")
+    return resolve({"algorithm": "grpo", "env": env, **given}, "test")
 
 
 @pytest.mark.parametrize("algorithm", ["grpo", "opmd", "raft", "r3l"])

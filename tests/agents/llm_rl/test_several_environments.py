@@ -90,8 +90,9 @@ def limits(**given):
 
 def test_each_environment_has_the_turn_limit_that_it_has_alone():
     envs = ["pz/WebShop-v0", "pz/NumberLine-v0", {"env": "pz/Sokoban-v0", "max_turns": 7}]
-    assert limits(envs=envs) == [3, 15, 22, 7]
-    assert limits(envs=envs, preset="countdown3") == [1, 15, 22, 7]
+    alone = [limits(env=env)[0] for env in ("pz/Math-v0", *envs[:2])]
+    assert limits(envs=envs) == [*alone, 7] == [1, 8, 10, 7]
+    assert limits(envs=envs, preset="countdown3") == [1, 8, 10, 7]
     assert limits(envs=envs, max_turns=4) == [4, 4, 4, 7]
 
 

@@ -85,7 +85,8 @@ def test_launcher_is_refused(monkeypatch):
 
 @pytest.mark.parametrize("algorithm", sorted(ALGORITHMS.keys() - {"ppo", "distill"}))
 def test_algorithm_without_critic_or_teacher_is_accepted(algorithm):
-    settings = resolve({"algorithm": algorithm, "env": RUN["env"], "backend": "trl"}, "")
+    given = {"algorithm": algorithm, "env": RUN["env"], "model": "tiny", "backend": "trl"}
+    settings = resolve(given, "")
     assert find_trainer(settings) is trainer.TrlTrainer
     check_backend(settings)
 

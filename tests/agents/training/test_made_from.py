@@ -34,6 +34,7 @@ from tests.agents.training.test_stops import UNIZERO
 pytestmark = pytest.mark.timeout(600)
 
 SMALL = {"steps": 1, "groups_per_step": 4, "group_size": 2, "max_new_tokens": 3, "max_turns": 1}
+SMALL["preset"] = "none"
 
 
 def command(*words):

@@ -3,13 +3,14 @@
 import shlex
 
 import pytest
+from stored_samples import store_config
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.learner.memory import Machine
 from pz_agents.settings import resolve
 from pz_agents.settings.report import explain_settings
-from pz_agents.training.resuming import compare_values
+from pz_agents.training.resuming import compare_values, keep_stored_values
 from pz_bench.cell import training_settings
 from pz_bench.matrix import Matrix, expand
 from pz_envs.errors import ConfigError
@@ -108,10 +109,13 @@ def test_mini_science_keeps_its_list():
     assert build("grpo", "pz/ScienceWorld-v0", env_kwargs=kwargs).env_kwargs == kwargs | easy
 
 
-def test_stored_settings_keep_their_scienceworld_list():
+def test_stored_settings_keep_their_scienceworld_list(tmp_path):
     kwargs = {"simplifications": "easy"}
     stored = build("drrn", "pz/ScienceWorld-v0").resolved() | {"env_kwargs": kwargs}
-    assert resolve(stored, "test").env_kwargs == kwargs
+    assert resolve(stored | {"preset": "none"}, "test").env_kwargs == kwargs
+    store_config(tmp_path, stored)
+    again = build("drrn", "pz/ScienceWorld-v0", env_kwargs=kwargs)
+    assert keep_stored_values(again, tmp_path, "auto").env_kwargs == kwargs
 
 
 @pytest.mark.parametrize(("mode", "draw"), [(None, None), ("short", None), ("experiments", "task")])

@@ -23,7 +23,7 @@ from tests.support.strict_server import Refused, StrictServer
 USAGE = {"prompt_tokens": 1000, "completion_tokens": 0}
 CENT = {"m": Price(read=10, write=0)}
 SMALL = {"env": "pz/NumberLine-v0", "steps": 1, "groups_per_step": 1, "group_size": 2}
-SMALL |= {"max_new_tokens": 2, "max_turns": 1}
+SMALL |= {"max_new_tokens": 2, "max_turns": 1, "preset": "none"}
 
 STRICT_JUDGE = """
 from pz_agents.models import GenerateRequest, load_model
@@ -200,7 +200,7 @@ def test_a_judge_that_hides_the_refusal_still_stops_the_run(tmp_path):
         (tmp_path / "judge.py").write_text(JUDGE.format(spec=api.spec))
         given = {"env": "pz/NumberLine-v0", "preset": "smoke", "steps": 3, "out": run}
         given |= {"reward_function": f"{tmp_path / 'judge.py'}:reward", "save_every": 1}
-        given |= {"max_turns": 1, "max_new_tokens": 4, "eval_episodes": 0}
+        given |= {"model": "tiny", "max_turns": 1, "max_new_tokens": 4, "eval_episodes": 0}
         with pytest.raises(LimitReachedError) as stop:
             pz_agents.train(**given, max_usd=0.015, prices="m=10,0")
         assert "delete" not in str(stop.value.__notes__)

@@ -54,6 +54,7 @@ def settings(model: Path | str, **changes: Any) -> dict[str, Any]:
 
 UNIZERO = {
     "algorithm": "unizero",
+    "preset": "none",
     "env": HOUSE,
     "steps": 3,
     "slots": 2,

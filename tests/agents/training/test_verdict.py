@@ -24,7 +24,7 @@ from tests.support.errands import ERRANDS
 
 LINE = "pz/NumberLine-v0"
 SMALL = {"steps": 2, "max_turns": 3, "eval_episodes": 0}
-IMPROVING = {"preset": "recommended", "model": "tiny", "episodes_per_step": 4, "max_updates": 1}
+IMPROVING = {"variant": "improve", "model": "tiny", "episodes_per_step": 4, "max_updates": 1}
 LANGUAGE = {"groups_per_step": 2, "group_size": 2, "max_new_tokens": 8, "choose": True}
 
 
@@ -79,11 +79,13 @@ def test_success_is_shown_beside_partial_credit():
 @pytest.mark.parametrize(
     ("given", "episodes"),
     [
-        ({"preset": "smoke"}, 8),
-        ({"steps": 1}, 32),
+        ({"preset": "smoke"}, 0),
+        ({"preset": "none", "steps": 1, "groups_per_step": 1}, 8),
+        ({"preset": "none", "steps": 1}, 32),
+        ({"preset": "none", "steps": 200}, 128),
         ({"algorithm": "unizero", "preset": "tasks"}, 120),
         ({"algorithm": "unizero", "preset": "frontier"}, 8),
-        ({}, 128),
+        ({}, 100),
     ],
 )
 def test_the_verdict_is_sized_by_the_run(given, episodes):
@@ -224,7 +226,7 @@ def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(
 
 
 def test_a_finished_run_gets_a_verdict_when_one_is_asked_for(tmp_path):
-    values = {"algorithm": "graph", "env": LINE, **SMALL, "turns_per_step": 60}
+    values = {"algorithm": "graph", "preset": "none", "env": LINE, **SMALL, "turns_per_step": 60}
     assert train(settings_of(values), tmp_path).verdict is None
     text = str(train(settings_of(values | {"verdict_episodes": 12}), tmp_path).verdict)
     assert "the start was not measured" in text

@@ -39,7 +39,11 @@ COURSE = {"steps": 3, "save_every": 2, "eval_episodes": 2, "eval_every": 1}
 def language_run(micro, algorithm):
     given = {"algorithm": algorithm, "env": "fleet_toy:ParityEnv", "model": str(micro)}
     given |= {"groups_per_step": 2, "group_size": 3, "max_new_tokens": 4, "max_turns": 1}
-    return given | {"learning_rate": 1e-3, "reward_function": "fleet_toy:by_place"}
+    return given | {
+        "preset": "none",
+        "learning_rate": 1e-3,
+        "reward_function": "fleet_toy:by_place",
+    }
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +54,7 @@ def unbroken(micro, tmp_path_factory):
     def find(algorithm):
         if algorithm not in runs:
             plain = {"algorithm": algorithm, "env": HOUSE, "slots": 2, "max_turns": 4}
-            plain["episodes_per_step"] = 2
+            plain |= {"preset": "none", "episodes_per_step": 2}
             drrn = plain | {"batch_size": 2, "replay_ratio": 0.1}
             given = {"unizero": UNIZERO, "graph": plain, "drrn": drrn}.get(algorithm)
             settings = settings_of((given or language_run(micro, algorithm)) | COURSE, "test")

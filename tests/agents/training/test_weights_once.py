@@ -9,7 +9,7 @@ from pz_agents.training.run import settings_of, train
 
 def test_a_run_whose_policy_was_overwritten_extends_to_the_bytes_of_a_longer_one(tmp_path, micro):
     values = {"algorithm": "sft", "env": "pz/Countdown-v0", "model": str(micro), "max_turns": 1}
-    values |= {"max_new_tokens": 24, "groups_per_step": 2, "schedule": "constant"}
+    values |= {"max_new_tokens": 24, "groups_per_step": 2, "schedule": "constant", "preset": "none"}
     policy = train(settings_of(values | {"steps": 1}), tmp_path / "run")
     last, weights = tmp_path / "run/checkpoints/step_000001", policy / "model.safetensors"
     assert not weights.samefile(last / "policy/model.safetensors")
