@@ -16,7 +16,13 @@ from pz_agents.errors import Failure
 from pz_envs.migrate import upgrade_game_arguments
 
 _DELETED_SETTINGS: Mapping[str, tuple[str, ...]] = {
-    "": ("auto_chosen", "replay_keeps_group_size", "inherit_heads", "drop_needless_penalty"),
+    "": (
+        "as_run",
+        "auto_chosen",
+        "replay_keeps_group_size",
+        "inherit_heads",
+        "drop_needless_penalty",
+    ),
     "warm_start": ("clear_lead", "adaptive_stop", "random_play"),
     "tuning": ("seek_wins", "imitate_above_mean"),
     "exploring": ("prior_first",),

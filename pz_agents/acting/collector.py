@@ -31,6 +31,7 @@ from pz_agents.rollout.episode import EnvSlot, Finished, InlineSlot, KeptSlots
 from pz_agents.rollout.evaluate import evaluate
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.global_random import GlobalRandomWatch
+from pz_agents.rollout.set_aside import SetAside, set_tasks_aside
 from pz_agents.types import Trajectory
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, InfraError
@@ -161,6 +162,9 @@ class Collector:
         self._number, self._settings = number, settings
         kwargs = {"admissible_commands": True, **settings.env_kwargs}
         self._make_env = partial(catalog.make_env, purpose="train", **kwargs)
+        self._set_aside: SetAside | None = None
+        if settings.eval_tasks == "set_aside" and settings.eval_episodes:
+            self._set_aside = set_tasks_aside(self._make_env, self.env, settings.eval_episodes)
         self._collecting, self.held_out = KeptSlots(), KeptSlots()
         self.actor = make_actor(explore=True, commands=commands)
         self._random = GlobalRandomWatch()
@@ -184,13 +188,17 @@ class Collector:
         self.held_out.close()
 
     def evaluate(self, actor: BaseActor) -> list[Trajectory]:
-        """Play the held-out episodes, the same ones every time."""
-        episodes = self.play_held_out(actor, self._settings.eval_episodes)
+        """Play the held-out or the set-aside episodes, the same ones every time."""
+        if self._set_aside is None:
+            episodes = self.play_held_out(actor, self._settings.eval_episodes)
+        else:
+            how = {"make": self._make_env, "first_seed": self._set_aside.first_seed, "kept": None}
+            episodes = self.play_held_out(actor, self._set_aside.episodes, **how)
         self.evaluated_tasks = set(map(episode_key, episodes))
         return episodes
 
     def play_held_out(
-        self, actor: BaseActor, count: EpisodeCount | Sequence[int]
+        self, actor: BaseActor, count: EpisodeCount | Sequence[int], **how: Any
     ) -> list[Trajectory]:
         """Play the first ``count`` held-out episodes, or those of these numbers, in their order."""
         slots, evaluation = self._settings.slots, self.evaluation
@@ -203,8 +211,8 @@ class Collector:
             evaluation,
             count,
             concurrency=slots,
-            kept=None if is_other_game else self.held_out,
             together=True,  # a resumed run must number new texts in the same order
+            **{"kept": None if is_other_game else self.held_out} | how,
         )
         return list(result.episodes)
 
@@ -232,6 +240,8 @@ class Collector:
             (f"step{step}/episode{task}", derive_seed(settings.seed, "collect", step, task) % 2**31)
             for task in itertools.count(self._number * quota.most_episodes)
         )
+        if set_aside := self._set_aside:
+            tasks = ((key, set_aside.avoid(seed)) for key, seed in tasks)
         return self._play(actor, quota, tasks, explores=True)
 
     def play_tasks(self, actor: BaseActor, seeds: Sequence[int]) -> list[Played]:

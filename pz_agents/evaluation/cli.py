@@ -83,7 +83,11 @@ def evaluate(
     concurrency: ConcurrencyOption = None,
     settings: Annotated[
         list[str],
-        typer.Option("--set", metavar="KEY=VALUE", help="An agent option, e.g. temperature=0.7."),
+        typer.Option(
+            "--set",
+            metavar="KEY=VALUE",
+            help="An agent option, e.g. temperature=0.7; or max_repeats or max_invalid_streak.",
+        ),
     ] = [],  # noqa: B006
     env_settings: Annotated[
         list[str],
@@ -102,7 +106,7 @@ def evaluate(
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.data import QUESTIONS_ENV
     from pz_agents.data.own_files import describe_split
-    from pz_agents.evaluation.plan import default_env, plan_evaluation
+    from pz_agents.evaluation.plan import default_env, plan_evaluation, pop_limits
     from pz_agents.evaluation.trained import load_player
     from pz_agents.models import load_model
     from pz_agents.models.bundled_tasks import describe_unfit_model
@@ -136,10 +140,10 @@ def evaluate(
         env, env_kwargs = QUESTIONS_ENV, {**env_kwargs, "path": data}
     row = find(env or default_env(policy.record, policy.name))
     count = _read_count(episodes if episodes is not None else "10" if data is None else "all")
-    evaluation = plan_evaluation(policy, row.id, row.max_turns, kwargs, env_kwargs)
-    given = {
+    given = pop_limits(policy, kwargs) | {
         name: value for name, value in (("turns", max_turns), ("seed", seed)) if value is not None
     }
+    evaluation = plan_evaluation(policy, row.id, row.max_turns, kwargs, env_kwargs)
     evaluation = evaluation.model_copy(update=given)
     has_model = bool(policy.name) and not policy.is_method
     if data is not None:

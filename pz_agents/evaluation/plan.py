@@ -173,6 +173,18 @@ def plan_evaluation(
     return evaluation_of_settings(policy.run, **values) if policy.run else Evaluation(**values)
 
 
+def pop_limits(policy: Policy, arguments: dict[str, Any]) -> dict[str, int]:
+    """Take an episode's limits out of ``arguments``, unless the agent has a parameter so named."""
+    limits = {}
+    for name in sorted(arguments.keys() & {"max_repeats", "max_invalid_streak"}):
+        if policy.is_method or name not in list_parameters(load_object(policy.agent)):
+            value = arguments.pop(name)
+            if type(value) is not int or value < 1:
+                raise ConfigError(f"`{name}` is a number from 1; got {value!r:.40}")
+            limits[name.removeprefix("max_")] = value
+    return limits
+
+
 def _plan_runs_agent(
     policy: Policy, recorded: Mapping[str, Any], given: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -35,6 +35,7 @@ from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots, MakeEnv
 from pz_agents.rollout.evaluate import evaluate, summarize
 from pz_agents.rollout.evaluation import Evaluation
+from pz_agents.rollout.set_aside import set_tasks_aside
 from pz_agents.runtime import open_runtime
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent, Learner, check_learns, check_takes_model
@@ -63,7 +64,6 @@ _START = ".start"
 _LOGGED = ("reward", "success", "score_norm", "turns", "truncated", "cut_replies", "failed")
 _SEEDS = 2**30
 """Environment seeds stay below those of evaluations."""
-_MOST_SET_ASIDE = 0.2
 _TEST_SECONDS = 7 * 24 * 3600.0
 """Test episodes have no time limit of their own, but a call to another process needs one."""
 
@@ -138,9 +138,7 @@ class LearnTrainer(Trainer):
         sized = capacity_kwargs(catalog.find(settings.env), 2 * settings.concurrency)
         kwargs = {"admissible_commands": commands, **sized, **settings.env_kwargs}
         self._make_env: MakeEnv = lambda env: catalog.make_env(env, purpose="train", **kwargs)
-        with contextlib.closing(self._make_env(settings.env)) as env:
-            self._tasks = len(env.task_range or (0,))
-        self._set_aside = min(settings.eval_episodes, int(_MOST_SET_ASIDE * self._tasks))
+        self._set_aside = set_tasks_aside(self._make_env, settings.env, settings.eval_episodes)
         done = checkpoint.step_of(resumed) if resumed else 0
         # The second step shows what the first `learn` shared, and the last what began late.
         is_users = not is_pz_module(type(self._learner.blank).__module__)
@@ -184,9 +182,7 @@ class LearnTrainer(Trainer):
         seeds = []
         for number in range(self.settings.episodes_per_step):
             draw = derive_seed(self.settings.seed, "collect", step, number) % _SEEDS
-            # In a finite set, a seed's remainder decides the task.
-            place = self._set_aside + draw % (self._tasks - self._set_aside)
-            seeds.append(draw - draw % self._tasks + place)
+            seeds.append(self._set_aside.avoid(draw))
         self._played = self._play(f"step{step}", seeds, training=True)
         if all(episode.status == "failed" for episode in self._played):
             raise AgentError(f"all episodes of step {step} failed: {self._played[0].error}")
@@ -217,8 +213,9 @@ class LearnTrainer(Trainer):
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play the validation tasks, the same ones every time."""
         seeds = [derive_seed("validation", n) % _SEEDS for n in range(self.settings.eval_episodes)]
-        if self._set_aside:
-            seeds = [s - s % self._tasks + n % self._set_aside for n, s in enumerate(seeds)]
+        tasks, count, _ = self._set_aside
+        if count:
+            seeds = [seed - seed % tasks + n % count for n, seed in enumerate(seeds)]
         self._validated = self._play("validation", seeds, training=False)
         own = self.settings.eval_metrics
         figures = (call_metrics(own, self._validated) if own else {}) | _measure(self._validated)

@@ -34,6 +34,7 @@ from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, evaluate, summarize
 from pz_agents.rollout.request_log import floor_stopped
+from pz_agents.rollout.set_aside import SetAside, set_tasks_aside
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import load_agent
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
     from pz_agents.llm_rl.rewards import Rewards
 
 _GROUP_ID = re.compile(r"batch(\d+)/task(\d+)")
+_SET_ASIDE = 1000 * MAX_EPISODES
+"""Added to the number of an episode that plays a set-aside task, also in another process."""
 
 
 class Player:
@@ -147,6 +150,17 @@ class Player:
         network = getattr(self.policy, "network", None)
         return network is not None and network.device.type == "cpu"
 
+    @functools.cached_property
+    def _set_aside(self) -> list[SetAside]:
+        """The tasks that evaluations play in each environment; empty if they play held-out ones."""
+        settings = self.settings
+        if settings.eval_tasks == "held_out" or settings.env == DATA_ENV:
+            return []
+        return [
+            set_tasks_aside(self._make_env("train", each), each.env, settings.eval_episodes)
+            for each in self.environments
+        ]
+
     def play(self, number: int, places: Iterable[int] | None = None) -> list[Trajectory]:
         """Play tasks of batch ``number``, from 1, with the policy as it is.
 
@@ -161,6 +175,8 @@ class Player:
         for place in range(size) if places is None else places:
             index = deal_task(weights, number, place, size)
             name, seed = self.environments[index].env, _task_seed(settings, number, place)
+            if self._set_aside:
+                seed = self._set_aside[index].avoid(seed)
             tasks.setdefault(index, []).append(Task(name, seed, _group_id(number, place)))
         played = [
             self.state.note_commands(episode)
@@ -289,17 +305,23 @@ class Player:
 
     def _play_held_out(self, agent: Any, numbers: Sequence[int]) -> list[Trajectory]:
         settings, played = self.settings, []
-        own_data = settings.env == DATA_ENV
+        is_set_aside = min(numbers, default=0) >= _SET_ASIDE
+        numbers = [number % _SET_ASIDE for number in numbers]
         for index, environment in enumerate(self.environments):
-            first = index * MAX_EPISODES
+            first, make, first_seed = index * MAX_EPISODES, None, None
+            if is_set_aside:
+                make = self._make_env("train", environment)
+                first_seed = self._set_aside[index].first_seed
+            elif settings.env == DATA_ENV:
+                make, first_seed = self._make_env("eval", environment), ORDERED
             result = evaluate(
                 agent,
                 evaluation_in(settings, environment),
                 [number - first for number in numbers if 0 <= number - first < MAX_EPISODES],
                 concurrency=min(settings.concurrency, max(len(numbers), 1)),
                 together=self._together,
-                make=self._make_env("eval", environment) if own_data else None,
-                first_seed=ORDERED if own_data else None,
+                make=make,
+                first_seed=first_seed,
             )
             played += [replace(item, key=str(first + int(item.key))) for item in result.episodes]
         return played
@@ -328,7 +350,9 @@ class Player:
             plays only if the held-out rows are questions with answers, and asks them as it taught.
         """
         settings = self.settings
-        counts = [self._count_held_out(episodes, each) for each in self.environments]
+        set_aside = self._set_aside if episodes == settings.eval_episodes else []
+        counts = [tasks.episodes for tasks in set_aside]
+        counts = counts or [self._count_held_out(episodes, each) for each in self.environments]
         loss: Mapping[str, float] = {}
         if self._recites:
             from pz_agents.data.imitation import are_questions, measure_loss
@@ -337,9 +361,11 @@ class Player:
             if not are_questions(self._mixture("eval")):
                 return dict(loss)
         numbers = [i * MAX_EPISODES + n for i, count in enumerate(counts) for n in range(count)]
+        if set_aside:
+            numbers = [_SET_ASIDE + number for number in numbers]
         played = (play or self.play_held_out)(numbers)
         played.sort(key=lambda item: int(item.key))
-        played = self.apply_reward_functions(played, "eval")
+        played = floor_stopped(self._pay(played, "train" if set_aside else "eval"))
         measured: Mapping[str, float] = {}
         if settings.eval_metrics:
             from pz_agents.training.user_functions import call_metrics

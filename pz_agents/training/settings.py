@@ -81,7 +81,7 @@ class RunSettings(Settings):
             *("runtime", "workers", "engines", "learner_ranks", "colocate_all", "resources"),
             *("worker_seconds", "weights", "total_num_nodes", "vllm_required", "engine_memory"),
             *("smoke_run", "preset_gpus", "offload", "gradient_checkpointing", "fit_gpus"),
-            *("as_run", "minutes"),
+            "minutes",
         )
     )
     """Settings that a resumed run may change, because no weight depends on them."""
@@ -132,6 +132,10 @@ class RunSettings(Settings):
     exploration and pick the best checkpoint. With 0, the best is the one with the highest mean
     reward since the checkpoint before it."""
 
+    eval_tasks: Literal["held_out", "set_aside"] = "held_out"
+    """What evaluations play. `set_aside`: training tasks that are kept from training, so that the
+    test does not choose the best checkpoint. A matrix sets this for `best` and `early_stopping`."""
+
     eval_every: int | None = pydantic.Field(default=None, ge=1)
     """Steps between evaluations, and after the last; None: at each checkpoint."""
 
@@ -143,9 +147,6 @@ class RunSettings(Settings):
     """Held-out episodes of the verdict, which compares the result with the initial model and with
     random play; 0: no verdict. None: an eighth of the training episodes, from 32 to 128; fewer with
     `turns_per_step`, or for a run of fewer than 64."""
-
-    as_run: bool = False
-    """Ask tables to play this run as its verdict did, as `pz-bench run --as-run` does."""
 
     monitor: MonitorName = "none"
     """Where metrics are logged besides `metrics.jsonl`."""
@@ -512,10 +513,10 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     verl-agent."""
 
     max_invalid_streak: int = pydantic.Field(default=10, ge=1)
-    """Invalid actions in a row that end an episode."""
+    """Invalid actions in a row that end a training episode."""
 
     max_repeats: int = pydantic.Field(default=20, ge=1)
-    """Repeats of one action without any change that end an episode."""
+    """Repeats of one action without any change that end a training episode."""
 
     eval_temperature: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
     """Temperature of held-out episodes, which pick the best checkpoint; 0 is greedy."""

@@ -13,6 +13,7 @@ import functools
 from collections.abc import Mapping
 
 from pz_agents.algorithms import base_name
+from pz_agents.data import QUESTIONS_ENV
 from pz_bench.cell.spec import Spec
 from pz_envs._version import version_key
 from pz_envs.catalog import find
@@ -23,9 +24,12 @@ FIRST = 1
 
 GAME, GRADING, AGENT, ALGORITHM = "game", "grading", "agent", "algorithm"
 
+FILES = "files"
+"""Stands for the family where the questions are those of a user's file."""
+
 REVISIONS: Mapping[str, dict[str, int]] = {
     GAME: {},  # by family
-    GRADING: {},  # by family, for corrections that `pz-bench regrade` can apply
+    GRADING: {FILES: 2},  # by family, for corrections that `pz-bench regrade` can apply
     AGENT: {},  # by the name of the agent, or of the method whose policy plays
     ALGORITHM: {},  # by the name of the training algorithm
 }
@@ -34,7 +38,9 @@ REVISIONS: Mapping[str, dict[str, int]] = {
 def list_revisions(spec: Spec) -> dict[str, int]:
     """Return the revision that each part of a cell has today."""
     family = ""
-    if spec.env.startswith("pz/"):
+    if spec.env == QUESTIONS_ENV or (spec.env == "pz/Math-v0" and spec.env_kwargs.get("path")):
+        family = FILES
+    elif spec.env.startswith("pz/"):
         with contextlib.suppress(PzError):  # a later release may have measured the cell
             family = find(spec.env).family
     names = {GAME: family, GRADING: family, AGENT: spec.run_method or spec.algorithm}

@@ -100,7 +100,7 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     stand_ins = (
         describe_stand_in(job.spec.env, edition)
         for job in jobs
-        if job.state != "not_run"
+        if job.state != "not_run" and "release" not in job.spec.env_kwargs
         if (edition := find_played_edition(job.spec.env, job.spec.env_kwargs, job.parts["data"]))
     )
     yield from dict.fromkeys(stand_ins)

@@ -6,7 +6,7 @@ title: R3L and its baselines
 defaults:
   max_invalid_streak: 10
   max_repeats: 20
-  train: {preset: none, learning_rate: 1.0e-6}
+  train: {preset: none, learning_rate: 1.0e-6, eval_tasks: held_out}
 rows:
   - environments: [pz/ALFWorld-v0]
     presets: r3l-study,r3l-alfworld

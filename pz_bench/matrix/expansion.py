@@ -9,7 +9,7 @@ import itertools
 import json
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
@@ -60,6 +60,32 @@ _MAX_CELLS = 100_000
 
 _LIMITS = ("episodes", *(name for name in CellSettings.model_fields if name.startswith("max_")))
 _PROBING_RULES = ("this_machine", "reply_format", "reply_limit", "run_size", "learning_rate")
+
+
+@dataclass(frozen=True)
+class _Entry:
+    """One algorithm, environment and model of a row.
+
+    Attributes:
+        given: its settings; ``written`` are these without the row's presets.
+        game: its key in ``Games``; empty if the row keeps its game as written.
+    """
+
+    matrix: Matrix
+    row: Row
+    where: str
+    algorithm: str
+    env: str
+    model: str | None
+    given: Mapping[str, Any]
+    written: Mapping[str, Any]
+    files: Mapping[str, str]
+    game: str
+
+    @functools.cached_property
+    def is_trained(self) -> bool:
+        """Whether its cells train, by an algorithm of pz or the user's."""
+        return is_trained(self.algorithm) or is_algorithm(self.algorithm)
 
 
 def expand(matrix: Matrix) -> list[CellSpec]:
@@ -290,10 +316,7 @@ def _expand_row(
     ]
     for algorithm in map(complete_name, row.algorithms):
         check_algorithm(algorithm)
-        models = _models(algorithm, row.models, where)
-        is_own = not is_trained(algorithm) and is_algorithm(algorithm)
-        trained = is_own or is_trained(algorithm)
-        for env, model in itertools.product(environments, models):
+        for env, model in itertools.product(environments, _models(algorithm, row.models, where)):
             adjust = [
                 part for part in adjustments_of(matrix, row) if covers(part, algorithm, env, model)
             ]
@@ -302,67 +325,79 @@ def _expand_row(
             given = _merge_levels(algorithm, presets, *levels)
             written = _merge_levels(algorithm, *levels) if row.presets else given
             game = "" if row.exact_game else canonical([env, given.get("env_kwargs", {}), files])
+            entry = _Entry(matrix, row, where, algorithm, env, model, given, written, files, game)
             for added in games.get(game, [{}]):
-                values: dict[str, Any] = {"seeds": matrix.seeds, **given}
-                if added:
-                    added = drop_task_draw(env, added) if given.get("episodes") == "all" else added
-                    values["env_kwargs"] = {**added, **given.get("env_kwargs", {})}
-                if "max_turns" not in given:
-                    values["max_turns"] = find_turn_limit(env, values.get("env_kwargs"))
-                values |= {"algorithm": algorithm, "env": env, "own_algorithm": is_own}
-                if uses_model(algorithm):
-                    values["model"] = model
-                values |= run_values(algorithm)
-                peer = values.pop("plays_like", "")
-                if not trained:
-                    if (
-                        peer
-                        and model
-                        and not is_run(algorithm)
-                        and model.partition(":")[0] not in KINDS
-                    ):
-                        values["agent_kwargs"] = _play_like(peer, matrix, row, values, where)
-                    values.pop("train", None)
-                if not (trained and uses_model(algorithm)):
-                    values.pop("sft", None)
-                elif algorithm == "sft" and values.get("sft"):
-                    values["train"] = values.pop("sft")
-                if files:
-                    values["env_kwargs"] = {**values.get("env_kwargs", {}), **files}
-                if values.get("protocol"):
-                    learns = (
-                        trained and uses_model(algorithm) and values["protocol"].get("training")
-                    )
-                    has_prompt = algorithm == TEMPLATED or bool(learns)
-                    values["protocol"] = _settle_prompt(values["protocol"], has_prompt, where)
-                values |= count_episodes(env, values)
-                further = {
-                    key: values.pop(key) for key in ("tests", "players", "best") if key in values
-                }
-                label, column = values.pop("label", ""), values.pop("column_label", "")
-                for seed in values.pop("seeds"):
-                    spec = parse_settings(CellSpec, values | {"seed": seed}, where)
-                    if model and not uses_model(algorithm):
-                        spec = _guide(spec, model, where)
-                    if trained and "max_turns" in given:
-                        spec = _train_with_turn_limit(spec)
-                    if trained and row.exact_game and not spec.protocol:
-                        spec = train_in_column(spec)
-                    if trained:
-                        spec = _write_out_choices(spec)
-                    spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
-                    has_seeds = "seeds" in {*given, *matrix.model_fields_set}
-                    spec = spec._with_filled(replace(spec._filled, seed=not has_seeds, game=game))
-                    labels = Labels(label and fill_label(label, spec), column)
-                    yield spec, labels
-                    if trained:
-                        training_settings(
-                            spec
-                        )  # what is wrong in them is found before anything runs
-                        has_limit = "max_turns" in given
-                        yield from _evaluations(
-                            located(spec), labels, where, has_limit, added, **further
-                        )
+                yield from _expand_entry(entry, added, built_in)
+
+
+def _expand_entry(
+    entry: _Entry, added: Mapping[str, Any], built_in: str
+) -> Iterator[tuple[CellSpec, Labels]]:
+    """Yield the cells of all seeds, in the game with the arguments that runs have ``added``."""
+    given, where = entry.given, entry.where
+    if added and given.get("episodes") == "all":
+        added = drop_task_draw(entry.env, added)
+    values = _collect_values(entry, added)
+    further = {key: values.pop(key) for key in ("tests", "players", "best") if key in values}
+    label, column = values.pop("label", ""), values.pop("column_label", "")
+    has_seeds = "seeds" in {*given, *entry.matrix.model_fields_set}
+    for seed in values.pop("seeds"):
+        spec = parse_settings(CellSpec, values | {"seed": seed}, where)
+        if entry.model and not uses_model(entry.algorithm):
+            spec = _guide(spec, entry.model, where)
+        if entry.is_trained:
+            spec = _complete_training(spec, entry)
+        presets, has_model = entry.row.presets, bool(entry.model)
+        spec = _note_filled(spec, entry.written, presets, built_in, has_model=has_model)
+        spec = spec._with_filled(replace(spec._filled, seed=not has_seeds, game=entry.game))
+        labels = Labels(label and fill_label(label, spec), column)
+        yield spec, labels
+        if entry.is_trained:
+            training_settings(spec)  # what is wrong in them is found before anything runs
+            has_limit = "max_turns" in given
+            yield from _evaluations(located(spec), labels, where, has_limit, added, **further)
+
+
+def _collect_values(entry: _Entry, added: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that the cells of all seeds share."""
+    algorithm, env, model, given = entry.algorithm, entry.env, entry.model, entry.given
+    values: dict[str, Any] = {"seeds": entry.matrix.seeds, **given}
+    if added:
+        values["env_kwargs"] = {**added, **given.get("env_kwargs", {})}
+    if "max_turns" not in given:
+        values["max_turns"] = find_turn_limit(env, values.get("env_kwargs"))
+    is_own = entry.is_trained and not is_trained(algorithm)
+    values |= {"algorithm": algorithm, "env": env, "own_algorithm": is_own}
+    if uses_model(algorithm):
+        values["model"] = model
+    values |= run_values(algorithm)
+    peer = values.pop("plays_like", "")
+    if not entry.is_trained:
+        if peer and model and not is_run(algorithm) and model.partition(":")[0] not in KINDS:
+            values["agent_kwargs"] = _play_like(peer, entry.matrix, entry.row, values, entry.where)
+        values.pop("train", None)
+    trains_model = entry.is_trained and uses_model(algorithm)
+    if not trains_model:
+        values.pop("sft", None)
+    elif algorithm == "sft" and values.get("sft"):
+        values["train"] = values.pop("sft")
+    if entry.files:
+        values["env_kwargs"] = {**values.get("env_kwargs", {}), **entry.files}
+    if protocol := values.get("protocol"):
+        has_prompt = algorithm == TEMPLATED or bool(trains_model and protocol.get("training"))
+        values["protocol"] = _settle_prompt(protocol, has_prompt, entry.where)
+    return values | count_episodes(env, values)
+
+
+def _complete_training(spec: CellSpec, entry: _Entry) -> CellSpec:
+    """Return ``spec`` with the training settings that follow from its row and this machine."""
+    if "max_turns" in entry.given:
+        spec = _train_with_turn_limit(spec)
+    if entry.row.exact_game and not spec.protocol:
+        spec = train_in_column(spec)
+    if entry.given.get("best") or spec.train.get("early_stopping"):
+        spec = _spare_test_tasks(spec)
+    return _write_out_choices(spec)
 
 
 def adjustments_of(matrix: Matrix, row: Row) -> list[Adjust]:
@@ -524,6 +559,13 @@ def _train_with_turn_limit(spec: CellSpec) -> CellSpec:
         given = getattr(spec, key)
         spec = spec.model_copy(update={key: {"max_turns": spec.max_turns, **given}})
     return spec
+
+
+def _spare_test_tasks(spec: CellSpec) -> CellSpec:
+    """Return ``spec`` with a training whose evaluations do not play the table's tasks."""
+    if spec.algorithm == LEARN or not training_settings(spec).eval_episodes:
+        return spec
+    return spec.model_copy(update={"train": {"eval_tasks": "set_aside", **spec.train}})
 
 
 def _write_out_choices(spec: CellSpec) -> CellSpec:

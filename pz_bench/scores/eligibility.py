@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pz_agents.rollout.doubts import list_doubts
 from pz_agents.sdk._external import PROGRAM
-from pz_bench.cell import canonical
+from pz_bench.cell import CellSpec, canonical
 from pz_bench.scores.instances import (
     FILE_KEY,
     RowCells,
@@ -64,6 +64,8 @@ def list_reasons(
     is_one_game = len({task for key, task in played.items() if key.isdigit()}) == 1
     if own < usual and not is_one_game:
         reasons.append(f"played only {own} of the column's {usual} episodes")
+    if own > usual > 0 and not is_one_game:
+        reasons.append(f"played {own} episodes, and its column {usual}")
     if not _have_same_settings(cells):
         reasons.append("the seeds were run with different settings")
     if any(cell.superseded for cell in cells):
@@ -83,8 +85,18 @@ def list_faults(cell: CellResult) -> Iterator[str]:
         yield "learned while it was scored"
     if cell.never_retried:
         yield "R3L never retried"
+    if _is_chosen_on_test(cell.spec):
+        yield "chosen on the scored tasks"
     if _never_asks_model(cell):
         yield "never asked its model"
+
+
+def _is_chosen_on_test(spec: CellSpec) -> bool:
+    """Return whether the held-out tasks that a cell plays have chosen its checkpoint."""
+    if not (spec.best and spec.env == spec.source.env and "eval_tasks" in spec.train):
+        return False
+    sets_nothing_aside = spec.train["eval_tasks"] == "held_out" or spec.train.get("datasets")
+    return bool(sets_nothing_aside)
 
 
 def _have_same_settings(cells: Sequence[CellResult]) -> bool:

@@ -7,7 +7,7 @@ from old_cells import store_old_cell
 
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, identity
-from pz_bench.cell.revisions import GAME, REVISIONS
+from pz_bench.cell.revisions import GAME, REVISIONS, list_outdated
 from pz_bench.commands.notes import list_stale
 from pz_bench.runner.cell_notes import _never_retried
 from pz_bench.runner.cell_process import _record_revisions
@@ -120,6 +120,33 @@ def test_invalid_replies_keep_their_rank(make_cell):
     cell = make_cell("zeroshot", LINE, [0, 0], model=API)
     episodes = tuple(replace(e, replies=e.turns, invalid=e.turns) for e in cell.episodes)
     assert list_reasons([replace(cell, episodes=episodes)], [0], {}) == []
+
+
+def test_row_with_more_episodes_than_its_column_has_no_rank(make_cell):
+    counts = {"first": 2, "b.py:B": 2, "a.py:A": 9}
+    board = report.build([make_cell(name, LINE, [1] * n) for name, n in counts.items()], "m")
+    assert {row.label for row in board.rows if row.rank} == {"first", "b.py:B"}
+
+
+@pytest.mark.parametrize(
+    ("env", "env_kwargs", "outdated"),
+    [
+        ("pz_agents.data:Questions", {"path": "a.csv"}, ["grading"]),
+        (MATH, {"path": "a.csv"}, ["grading"]),
+        (MATH, {}, []),
+    ],
+)
+def test_first_grading_of_files_is_outdated(env, env_kwargs, outdated):
+    spec = CellSpec(algorithm="random", env=env, env_kwargs=env_kwargs)
+    assert list_outdated(spec, {}) == outdated
+
+
+@pytest.mark.parametrize(("eval_tasks", "has_rank"), [("set_aside", True), ("held_out", False)])
+def test_checkpoint_chosen_on_the_test_has_no_rank(eval_tasks, has_rank, make_cell):
+    train = {"eval_episodes": 2, "eval_tasks": eval_tasks}
+    cell = make_cell("grpo", LINE, [1, 0], model="tiny", train=train)
+    best = replace(cell, spec=cell.spec.model_copy(update={"best": True}))
+    assert (list_reasons([best], [0], {}) == []) == has_rank
 
 
 def test_row_with_fewer_episodes_than_its_column_has_no_rank(make_cell):

@@ -170,6 +170,8 @@ def _as_in_training(
     settings = _settings(cell)
     if cell.spec.train.get("env_kwargs", cell.spec.env_kwargs) != cell.spec.env_kwargs:
         return None
+    if settings.get("eval_tasks") == "set_aside":
+        return None
     turns = settings.get("max_turns") or math.inf
     wanted = how_played(cell)._replace(temperature=settings.get("eval_temperature", 0.0))
     alike = (
