@@ -18,6 +18,7 @@ SETTINGS = {
     "groups_per_step": 4,
     "group_size": 8,
     "learning_rate": 1e-3,
+    "warmup_updates": 0,
 }
 # With fill_groups, R3L plays as many episodes as GRPO.
 OPTIONS = {"grpo": {}, "r3l": {"fill_groups": True}}

@@ -19,6 +19,8 @@ if __name__ == "__main__":
         groups_per_step=12,
         group_size=4,
         learning_rate=3e-4,
+        warmup_updates=0,
+        temperature=1.0,
         workers=2,
         runtime="ray",  # "ray:auto" joins your cluster; on GPUs, add engines=N
         out="runs/ray",

@@ -86,7 +86,7 @@ def run_pz(
 
     values = {"model": model, "steps": steps, "groups_per_step": GROUPS, "lora_rank": lora_rank}
     values |= {"reward_function": f"{Path(__file__).resolve()}:reward", "backend": backend}
-    settings = settings_of(TASKS[task] | values, __name__)
+    settings = settings_of(TASKS[task] | values | {"preset": "none"}, __name__)
     prompts: Prompts = []
     sampling = tokens = 0.0
     load_kernels()

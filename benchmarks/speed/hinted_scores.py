@@ -38,7 +38,7 @@ def main() -> None:
     given = parser.parse_args()
     logging.disable(logging.WARNING)
     values = {"env": "pz/ALFWorld-v0", "model": given.model, "steps": 1, "max_new_tokens": 16}
-    values |= {"groups_per_step": given.groups, "max_turns": given.turns}
+    values |= {"groups_per_step": given.groups, "max_turns": given.turns, "preset": "none"}
     player, learner, _ = load_models(settings_of(values, __name__))
     with contextlib.closing(player):
         episodes = player.play(1)

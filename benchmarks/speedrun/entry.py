@@ -9,6 +9,7 @@ from pathlib import Path
 from pz_agents.training.run import settings_of, train
 
 SETTINGS = {
+    "preset": "none",
     "algorithm": "gigpo",
     "model": "mini",
     "env": "pz/ALFWorld-v0",
@@ -16,6 +17,7 @@ SETTINGS = {
     "groups_per_step": 5,
     "group_size": 4,
     "max_turns": 20,
+    "max_new_tokens": 16,
     "learning_rate": 1.5e-4,
     "warmup_updates": 2,
     "save_every": 1000,

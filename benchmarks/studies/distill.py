@@ -20,6 +20,7 @@ from pz_agents.training.run import draws_plots, settings_of, train
 
 START = "recipe:vault"
 TASK = {
+    "preset": "none",
     "env": "pz/Vault-v0",
     "model": START,
     "choose": "whole",

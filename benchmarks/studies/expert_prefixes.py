@@ -22,6 +22,7 @@ from pz_agents.training.run import draws_plots
 PREFIX = str(Path(__file__).parents[2] / "examples/expert_prefix.py")
 STEPS = 48
 SETTINGS = {
+    "preset": "none",
     "env": "pz/Vault-v0",
     "env_kwargs": {"keys": 6},
     "model": "recipe:vault",

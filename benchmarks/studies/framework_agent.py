@@ -24,6 +24,7 @@ from pz_agents.training.run import draws_plots, settings_of, train
 SCRIPT = Path(__file__).resolve().with_name("booking_agent.py")
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SETTINGS = {
+    "preset": "none",
     "model": MODEL,
     "agent_kwargs": {"preload": "agents"},
     "steps": 6,

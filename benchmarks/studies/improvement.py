@@ -104,7 +104,7 @@ ROWS: dict[str, dict[str, Any]] = {
     "shuffled": {},
     "long": {"steps": 64},
     "priorzero-ppo": {"algorithm": "priorzero-ppo"},
-    "unizero": {"algorithm": "unizero", "warm_start": "none"},
+    "unizero": {"algorithm": "unizero", "variant": "new-tasks"},
     "grpo": {},
 }
 
@@ -141,10 +141,9 @@ def measure_grpo(game: Game, settings: Any, tasks: Sequence[int], folder: Path) 
     """Train GRPO on as many episodes as the run of ``settings`` has."""
     shared = settings.model_dump(include={"env", "env_kwargs", "steps", "seed"})
     if settings.env == GAMES["math"].settings["env"]:
-        shared["learning_rate"] = 2e-4  # the preset's rate is for batches of 128 episodes
+        shared["learning_rate"] = 2e-4  # the default rate is for batches of 128 episodes
     policy = pz_agents.train(
         algorithm="grpo",
-        variant="improve",
         groups_per_step=settings.episodes_per_step // 4,
         group_size=4,
         verdict_episodes=0,

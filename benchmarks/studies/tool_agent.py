@@ -27,6 +27,7 @@ from pz_agents.training.run import draws_plots, settings_of, train
 SCRIPT = Path(__file__).resolve().parents[2] / "examples" / "tool_agent.py"
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct?chat_template=qwen2_5"
 SETTINGS = {
+    "preset": "none",
     "agent": f"program:{shlex.join([sys.executable, str(SCRIPT)])}",
     "model": MODEL,
     "steps": 5,
