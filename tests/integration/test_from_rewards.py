@@ -1,4 +1,4 @@
-"""One short run of PriorZero from rewards alone, for ``make test``."""
+"""One short run of the planner from rewards alone, for ``make test``."""
 
 import pytest
 
@@ -7,11 +7,10 @@ import pz_agents
 
 @pytest.mark.quick
 @pytest.mark.learning
-def test_priorzero_learns_from_rewards(tmp_path, no_plots, seed, expect):
+def test_planner_learns_from_rewards(tmp_path, no_plots, seed, expect):
     steps = []
     pz_agents.train(
-        algorithm="priorzero",
-        preset="recommended",
+        algorithm="planner",
         env="pz/NumberLine-v0",
         steps=4,
         seed=seed,

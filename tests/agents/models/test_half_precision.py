@@ -95,7 +95,8 @@ def test_only_training_takes_float32(tmp_path, monkeypatch):
 
 def make_trainer(kind, folder, **learner):
     given = {"algorithm": "priorzero", "env": "pz/NumberLine-v0", "model": str(folder)}
-    return kind(resolve(given | {"language_learner": learner}, "test"), str(folder), None)
+    given |= {"variant": "plain", "language_learner": learner}
+    return kind(resolve(given, "test"), str(folder), None)
 
 
 @pytest.mark.parametrize(("precision", "is_mapped"), [("auto", True), ("float32", False)])

@@ -173,7 +173,7 @@ def test_cell_ids_survive_the_download(hub, tmp_path):
 def test_checkpoint_refers_to_frozen_model(hub, tmp_path):
     run = tmp_path / "run"
     given = {"algorithm": "priorzero", "env": GAME, "preset": "smoke", "steps": 1}
-    given |= {"language": {"model": NAME}, "wm_llm_ratio": 1.0}
+    given |= {"variant": "plain", "language": {"model": NAME}, "wm_llm_ratio": 1.0}
     assert plan_memory(resolve(given, "test"), Machine()).policy_bytes == 0
     pz_agents.train(out=run, **given)
     assert not list(run.rglob(WEIGHTS))
