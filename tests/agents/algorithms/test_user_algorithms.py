@@ -46,6 +46,7 @@ MINE = GRPO._replace(credit=credit, loss=loss, defaults=Options())
 SMALL = {
     **{"env": "pz/NumberLine-v0", "steps": 2, "groups_per_step": 2, "group_size": 2},
     **{"max_turns": 1, "max_new_tokens": 4, "learning_rate": 1e-2, "options": {"bonus": 2}},
+    "verdict_episodes": 0,
 }
 
 

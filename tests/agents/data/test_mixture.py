@@ -286,6 +286,7 @@ def test_the_command_line_takes_files(files, capsys):
     assert (values["env"], values["max_turns"]) == (DATA_ENV, 1)
     # A preset's steps give way to epochs; those of the command line do not.
     arguments = [*arguments[:3], "--epochs", "2", "--preset", "quick", "--print-config", *paid]
+    arguments += ["--model", "tiny"]
     app(arguments, standalone_mode=False)
     values = json.loads(capsys.readouterr().out)
     assert (values["steps"], values["groups_per_step"]) == (4, 16)  # 30 rows, less a tenth
