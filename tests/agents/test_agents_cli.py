@@ -438,17 +438,8 @@ def test_a_run_begins_with_the_policy_and_the_tasks_of_another(run, tmp_path, mo
     monkeypatch.setattr("pz_agents.training.run.plot_metrics", lambda *given: [])
     start = ("train", "--from", str(tmp_path), "--print-config")
     assert "folder of a finished run" in run(*start).stderr
-    sft = (
-        "--algorithm",
-        "sft",
-        "--preset",
-        "none,countdown3",
-        "--steps",
-        "1",
-        "--out",
-        str(tmp_path),
-    )
-    assert run("train", *sft).returncode == 0
+    sft = ("--algorithm", "sft", "--preset", "none,countdown3", "--steps", "1")
+    assert run("train", *sft, "--set", "max_new_tokens=24", "--out", str(tmp_path)).returncode == 0
     policy = str(tmp_path / "policy")
     values = json.loads(run(*start).stdout)
     assert (values["algorithm"], values["model"]) == ("grpo", policy)
