@@ -23,7 +23,7 @@ def compare_settings(
         ours, theirs = given.get(name), run.get(name)
         if ours != theirs and not _is_same_file(ours, theirs):
             now = f"no {name}" if ours is None else spell_setting(name, ours)
-            before = "none" if theirs is None else json.dumps(theirs, default=str)
+            before = "not set" if theirs is None else json.dumps(theirs, default=str)
             phrases.append(f"{now} (the run: {before})")
     return phrases
 

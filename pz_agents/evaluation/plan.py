@@ -50,6 +50,13 @@ class Policy:
         """Whether a run of one of ``TRAINERS`` plays, and not a language model in an agent."""
         return self.agent in TRAINERS and bool(self.name)
 
+    def read_replaced(self, agent_kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the settings of a search's run that its agent's arguments replace."""
+        if not (self.is_method and (search := self.run.get("search"))):
+            return {}
+        stored = search if isinstance(search, Mapping) else self.run
+        return {name: stored[name] for name in agent_kwargs if name in stored}
+
 
 def read_policy(agent: str, name: str | None) -> Policy:
     """Return what the files say of ``agent`` with the model, or the method's folder, ``name``."""
@@ -230,7 +237,8 @@ def compare_with_run(policy: Policy, played: Evaluation) -> list[str]:
     """
     on_file = played.env == QUESTIONS_ENV
     path = {"path": played.env_kwargs.get("path")} if on_file else {}
-    own = plan_evaluation(policy, played.env, played.turns, env_kwargs=path)
+    replaced = policy.read_replaced(played.agent_kwargs)
+    own = plan_evaluation(policy, played.env, played.turns, replaced, env_kwargs=path)
     changes: dict[str, Any] = {}
     if not policy.run:
         changes = played.model_dump(exclude={"turns", "env_kwargs", "decoding", "agent_kwargs"})

@@ -93,7 +93,8 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
     if isinstance(agent, RecordedAgent):  # its model keeps the run's decoding without the recorder
         agent = agent._agent
     if isinstance(agent, CallableAgent):
-        evaluations = tuple(plan_evaluation(policy, env, 1) for env in games)
+        replaced = policy.read_replaced(kwargs)
+        evaluations = tuple(plan_evaluation(policy, env, 1, replaced) for env in games)
         agent.loaded_run = LoadedRun(folder, evaluations, kwargs)
     return agent
 

@@ -355,6 +355,11 @@ def test_a_run_interrupted_while_it_collects_ends_with_the_same_bytes(
         assert (cut / path.relative_to(whole)).read_bytes() == path.read_bytes()
 
 
+@pytest.mark.parametrize("algorithm", SMALL)
+def test_settings_of_a_method_name_its_algorithm(algorithm):
+    assert load_trainer(algorithm).Settings(env=HOUSE, steps=1).algorithm == algorithm
+
+
 def test_the_prior_guides_the_exploration_and_is_not_asked_on_a_recorded_path(tmp_path):
     class Knowing:
         settings = type("Settings", (), {"history": 0, "reasoning": False})

@@ -1,13 +1,16 @@
-"""The preset `auto` learns small games, resumes exactly, and says what it cannot play."""
+"""The planner learns small games, resumes exactly, and says what it cannot play."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 from stopping import check_resuming
 from typer.testing import CliRunner
 
+import pz_agents
 from pz_agents import cli
+from pz_agents.rollout import Limits
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import draws_plots, settings_of, train
 from pz_agents.training.verdict import read_verdict
@@ -91,6 +94,22 @@ def test_the_control_does_not_search_and_the_reference_searches_the_environment(
     (line,) = run(tmp_path, **SOKOBAN, steps=1, updates=1, search="none")
     assert line["collector_iter/searched_mean"] == 0
     assert success(tmp_path, "--set", "search=environment") > success(tmp_path) + 0.15
+
+
+@pytest.mark.parametrize(
+    ("search", "said"), [("none", ['search=none (the run: "model")']), ("model", [])]
+)
+def test_eval_names_the_search_that_the_run_had(search, said, tmp_path, caplog):
+    run(tmp_path, **SOKOBAN, steps=1, episodes_per_step=2, updates=1, verdict_episodes=0)
+    arguments = ["eval", "--model", str(tmp_path), "-n", "1", "--set", f"search={search}"]
+    result = CliRunner().invoke(cli.app, arguments)
+    assert result.exit_code == 0, result.output
+    assert re.findall("differently than in its run: (.*)", result.stderr) == said
+    caplog.clear()
+    agent = pz_agents.load_agent(tmp_path, kwargs={"search": search})
+    tasks = {"env_kwargs": SOKOBAN["env_kwargs"], "limits": Limits(turns=8)}
+    list(pz_agents.play_held_out(agent, SOKOBAN["env"], 1, **tasks))
+    assert re.findall(r"search=\w+ \(.*?\)", caplog.text) == said
 
 
 @pytest.mark.parametrize(
@@ -221,11 +240,15 @@ def test_a_fixed_game_of_costs_is_solved_in_its_kept_graph(tmp_path, caplog, see
     assert "kept graph" in caplog.text
 
 
-def test_a_run_stops_once_it_has_converged_and_another_starts_from_it(tmp_path, seed, expect):
+def test_a_run_stops_once_it_has_converged_and_another_starts_from_it(
+    tmp_path, caplog, seed, expect
+):
     chain = f"{GAMES / 'chain.py:Chain'}"
     lines = run(tmp_path / "first", env=chain, verdict_episodes=0, seed=seed)
     expect(len(lines), ">", 4)
     expect(len(lines), "<", 15)
+    levels = [record.levelname for record in caplog.records if "has converged" in record.message]
+    assert levels == ["INFO"]
     assert run(tmp_path / "first", env=chain, verdict_episodes=0, seed=seed) == lines
     values = {"steps": 1, "updates": 1, "start_from": str(tmp_path / "first"), "seed": seed}
     (line,) = run(tmp_path / "second", env=chain, envs=["pz/NumberLine-v0"], **values)

@@ -43,7 +43,7 @@ def test_differences_name_each_value():
     run = Evaluation(env=LINE, env_kwargs={"level": 1}, turns=30, repeats=NO_LIMIT, seed=3)
     assert list_differences(Evaluation(env=LINE, turns=30, repeats=20, seed=3), run) == [
         "no env_kwargs.level (the run: 1)",
-        "max_repeats=20 (the run: none)",
+        "max_repeats=20 (the run: not set)",
     ]
 
 
