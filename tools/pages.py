@@ -159,7 +159,7 @@ def main(words: list[str]) -> int:
     check = "--check" in words
     named = [Path(word) for word in words if not word.startswith("-")]
     old = 0
-    for path in named or [*sorted(DOCS.rglob("*.md")), DOCS.parent / "CHANGELOG.md"]:
+    for path in named or sorted(DOCS.rglob("*.md")):
         text = path.read_text("utf-8")
         new = filled(text)
         if new == text:

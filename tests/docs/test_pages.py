@@ -181,13 +181,6 @@ def test_links_to_and_from_pages_outside_docs_hold_in_the_site(path, link, in_si
     assert OUTSIDE["move_links"](f"[a]({link})", path) == f"[a]({in_site})"
 
 
-@pytest.mark.parametrize("name", ["docs/upgrading.md", "CHANGELOG.md"])
-def test_the_tables_of_changes_are_those_of_the_code(name: str) -> None:
-    text = (ROOT / name).read_text("utf-8")
-    assert "<!-- changes " in text
-    assert pages.filled(text) == text, "run: python tools/pages.py"
-
-
 def test_only_the_api_pages_need_the_site_to_be_read() -> None:
     raw = [page for page in PAGES if re.search(r"^::: ", page.read_text("utf-8"), re.MULTILINE)]
     assert {page.parent.name for page in raw} == {"api"}

@@ -21,9 +21,9 @@ def test_a_wrapped_game_may_have_its_own_command_templates():
     assert wrapped.command_templates == {"go": "go {}"}
 
 
-def test_a_family_is_pickled_with_the_fields_of_0_6_0():
+def test_a_family_that_was_pickled_with_fewer_fields_loads():
     family = find_family(make_env("pz/NumberLine-v0").family)
     state, read = family.__getstate__(), Family.__new__(Family)
-    read.__setstate__(state)
-    assert (len(state), read) == (14, family)
+    read.__setstate__(state[:14])
+    assert read == family
     assert not pickle.loads(pickle.dumps(find_family("countdown"))).lists_commands

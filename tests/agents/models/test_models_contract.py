@@ -553,7 +553,7 @@ def test_server_failures_name_the_next_command(server: str) -> None:
 @pytest.mark.parametrize(
     ("spec", "complaint"),
     [
-        ("openai:", "names no served model"),
+        ("openai:@http://h/v1", "names no served model"),
         ("openai:m@http://h/v1?tokeniser=x", "Did you mean `tokenizer`"),
         ("openai:m@http://h/v1?timeout=0", "timeout"),
         ("tinny", "Did you mean `tiny`"),
