@@ -66,12 +66,12 @@ def test_flag_reaches_a_function_without_a_model():
     assert [episode.status for episode in read_episodes().values()] == ["ok"] * 40
 
 
-def test_dollar_limit_is_passed_by_at_most_16_requests_a_cell():
+def test_dollar_limit_is_passed_by_one_request_at_most():
     usage = {"prompt_tokens": 10, "completion_tokens": 1000}  # a cent for each request
     with CrowdedServer(seconds=0.1, usage=usage) as server:
         words = ["--model", server.spec, "--price", "m=0,10", "--max-usd", "3", "--seeds", "0,1"]
         main(spell_run("zeroshot", 100, 2, *words, "-j", "2", "--concurrency", "100"))
-    assert 300 <= len(server.seen) <= 300 + 2 * 16
+    assert 300 <= len(server.seen) <= 301
 
 
 def test_interrupt_with_100_open_requests_loses_and_repeats_nothing():

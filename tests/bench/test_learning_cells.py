@@ -52,7 +52,7 @@ def test_a_runs_cell_is_another_after_its_agent_was_edited(no_plots):
 
 
 @pytest.mark.slow
-def test_a_trained_agent_is_not_marked_and_one_that_learns_in_the_test_keeps_its_rank(capsys):
+def test_a_trained_agent_is_not_marked_and_one_that_learns_in_the_test_has_no_rank(capsys):
     Path("mine.py").write_text(AGENTS)
     tasks = {"environments": ["pz/Vault-v0"], "episodes": 66}
     trained = {"algorithms": ["learn"], "train": {"agent": "./mine.py:Learning", "steps": 6}}
@@ -60,9 +60,9 @@ def test_a_trained_agent_is_not_marked_and_one_that_learns_in_the_test_keeps_its
     assert code == 0
     learned, marked = rows["learn mine.py:Learning"], rows["mine.py:Memo"]
     assert (learned["value"], learned["agent_changed"]) == ("1.0", "False")
-    assert (marked["status"], marked["agent_changed"]) == ("ranked", "True")
+    assert (marked["status"], marked["agent_changed"]) == ("unranked", "True")
     for text in ("".join(capsys.readouterr()), Path("leaderboards/t.html").read_text()):
-        assert "Agent changed: it did so while it was scored" in " ".join(text.split())
+        assert "learned while it was scored" in " ".join(text.split())
         assert "--algorithm learn" in text
 
 

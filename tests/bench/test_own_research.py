@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from old_cells import store_old_cell
 
 from pz_bench import cli, report, runner, store
 from pz_bench.cell import CellSpec, training_settings
@@ -163,10 +164,10 @@ def test_an_earlier_release_that_played_otherwise_is_named():
     assert cell.no_update
     assert cell.weights == cell.start_weights
     folder = Path("runs", cell.id)
-    store.write_cell(folder, replace(cell, play={}, release="0.2.0"))
+    store_old_cell(folder, replace(cell, play={}, release="0.2.0"), 2)
     jobs = plan("grpo", train=train)
     assert jobs[0].state == "done"
-    assert "--fresh play-as-trained" in "".join(notes.list_stale(jobs))
+    assert "--fresh outdated" in "".join(notes.list_stale(jobs))
 
 
 def test_a_change_of_pz_itself_is_named_with_the_remedy(monkeypatch, capsys):
@@ -246,14 +247,14 @@ def test_a_run_folder_with_the_name_of_a_setting_changes_no_cell(word):
 
 
 def test_other_players_share_the_weights_and_have_rows_of_their_own():
-    players = [{"agent_kwargs": {"temperature": 0}}]
+    players = [{"agent_kwargs": {"temperature": 1}}]
     jobs = plan("grpo", players=players, agent_kwargs={"top_k": 5})
     assert jobs[0].id == jobs[1].source == plan("grpo", agent_kwargs={"top_k": 5})[0].id
-    assert jobs[1].spec.agent_kwargs == {"top_k": 5, "temperature": 0}
-    usual, greedy = map(measure, plan("grpo", players=players))
-    assert (usual.play["temperature"], greedy.play["temperature"]) == (1, 0)
-    assert usual.weights == greedy.weights
-    board = report.build([usual, greedy], "m")
+    assert jobs[1].spec.agent_kwargs == {"top_k": 5, "temperature": 1}
+    usual, sampled = map(measure, plan("grpo", players=players))
+    assert (usual.play["temperature"], sampled.play["temperature"]) == (0, 1)
+    assert usual.weights == sampled.weights
+    board = report.build([usual, sampled], "m")
     assert (len(board.rows), board.same_weights) == (2, ())
 
 

@@ -11,6 +11,7 @@ import pytest
 from pz_agents.learner.memory import Machine
 from pz_bench import cli, runner
 from pz_bench.cell import CellSpec
+from pz_bench.cell.spec import drop_chosen
 from pz_bench.matrix import BUILT_IN, expand, load_matrix
 from pz_bench.runner import estimates, limits, plan_table, unavailable
 from pz_bench.runner.node import USUAL, Node, parameters
@@ -38,7 +39,7 @@ def adjusted(tmp_path):
 
 def test_an_adjustment_changes_only_the_cells_its_globs_match(adjusted):
     cells = expand(load_matrix(adjusted))
-    found = {(c.algorithm, c.model): (c.episodes, dict(c.train)) for c in cells}
+    found = {(c.algorithm, c.model): (c.episodes, drop_chosen(c.train)) for c in cells}
     assert found["grpo", "tiny"] == (8, {"steps": 2, "group_size": 8})
     assert found["zeroshot", "tiny"] == (4, {})
     assert found["grpo", "Qwen/Qwen2.5-1.5B-Instruct"] == (100, {"steps": 50, "group_size": 8})

@@ -254,7 +254,7 @@ def test_cache_writes_have_their_price(text, usd):
     assert parse_price(text)[1].usd(spending) == usd
 
 
-def test_a_program_without_calls_is_ranked_with_a_warning_and_a_wrapped_id_keeps_its_metric():
+def test_a_program_without_calls_has_no_rank_and_a_wrapped_id_keeps_its_metric():
     game = "def game(): return gym.Wrapper(gym.make('pz/NumberLine-v0'))"
     write({"mine.py": f"import gymnasium as gym\n{game}\ndef solve(task, base_url): return '+'"})
     with StrictServer() as api:
@@ -262,8 +262,8 @@ def test_a_program_without_calls_is_ranked_with_a_warning_and_a_wrapped_id_keeps
         main([*words.split(), "--suite", "t", "--set", "max_turns=1"])
     rows = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
     (row,) = (row for row in rows if row["metric"] and row["model"])
-    assert (row["status"], row["metric"]) == ("ranked", "success")
-    assert "made no call to the model" in Path("leaderboards/t.md").read_text()
+    assert (row["status"], row["metric"]) == ("unranked", "success")
+    assert "never asked its model" in Path("leaderboards/t.md").read_text()
 
 
 @pytest.mark.parametrize(

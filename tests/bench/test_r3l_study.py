@@ -41,7 +41,7 @@ def test_scienceworld_has_r3ls_tasks_and_a_heap_for_all_open_games():
 
 def test_rounding_does_not_cost_raft_a_win():
     rewards = [np.nextafter(1, 0), 0.99, np.nan]
-    assert raft.accept(rewards, "aaa", raft.Options()).tolist() == [True, False, False]
+    assert raft.accept(rewards, "aaa", raft.Options(accept=1.0)).tolist() == [True, False, False]
 
 
 def test_too_few_cpus_stop_a_private_ray_and_warn_a_cluster(caplog):

@@ -79,7 +79,7 @@ def test_the_small_shop_has_only_the_figures_that_were_measured_in_it(make_cell)
 
 def test_cells_of_earlier_tasks_are_marked_and_never_ranked_against_new_ones(make_cell):
     def earlier(name, values):
-        return replace(make_cell(name, LINE, values), identity={"spec": {}})
+        return replace(make_cell(name, LINE, values), earlier_tasks="85e0d64")
 
     old = [earlier("a.py:A", [1, 1, 1]), earlier("b.py:B", [1, 1, 0])]
     board = report.build([*old, make_cell("a.py:A", LINE, [1, 0, 0])], "s")
@@ -126,7 +126,7 @@ def test_a_score_on_training_data_is_marked_in_every_form(make_cell):
 def test_an_own_file_was_training_data_only_in_earlier_releases(make_cell):
     cell = make_cell("grpo", "pz/Math-v0", [1, 0], env_kwargs={"path": "qa.jsonl"})
     data = {"qa.jsonl": "ab"}
-    cells = (replace(cell, identity={"spec": {}, "data": data}), with_data(cell, data))
+    cells = (replace(with_data(cell, data), earlier_tasks="85e0d64"), with_data(cell, data))
     flags = [report.build([one], "s").rows[0].scores[0].on_training_data for one in cells]
     assert flags == [True, False]
 

@@ -108,8 +108,8 @@ def test_added_learner_trains_on_the_columns_training_split(make_cell):
     train = {"env_kwargs": {"split": "product_train"}}
     cell = make_cell("drrn", SHOP, [1], env_kwargs={"split": "product_test"}, train=train)
     assert make_row(Column("Shop", (cell,)), "planner", None)["train"] == train
-    row = _make_row(load_matrix("from-rewards"), "planner", "pz/ALFWorld-v0")
-    assert row["train"] == {"env_kwargs": {}}
+    row = _make_row(load_matrix("from-rewards"), "planner", "pz/ALFWorld-v0", ())
+    assert row["train"]["env_kwargs"] == {}
 
 
 def test_added_learner_avoids_a_further_tests_split(make_cell):
@@ -134,8 +134,8 @@ def test_added_model_meets_no_row_without_a_language_model(monkeypatch):
 def test_from_rewards_trains_once_as_the_command_line_does():
     matrix = load_matrix("from-rewards", ["seeds=[31]"])
     cells = expand(matrix.model_copy(update={"rows": matrix.rows[4:5]}))
-    (cell,) = (cell for cell in cells if cell.algorithm == "priorzero" and cell.trains)
-    values = {"algorithm": "priorzero", "preset": "recommended", "language": "none", "seed": 31}
+    (cell,) = (cell for cell in cells if cell.algorithm == "planner" and cell.trains)
+    values = {"algorithm": "planner", "seed": 31}
     values |= {"env": "pz/Sokoban-v0", "env_kwargs": cell.env_kwargs, "max_turns": 15}
     assert training_settings(cell).identity() == settings_of(values).identity()
 
