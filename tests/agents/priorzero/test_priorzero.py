@@ -26,7 +26,7 @@ from pz_agents.sdk.loading import load_agent
 from pz_agents.search.mcts import Planner, mix_prior
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.run import train
+from pz_agents.training.run import settings_of, train
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import UniZeroAgent
 from pz_agents.unizero.settings import LatentSettings
@@ -478,11 +478,9 @@ def test_presets_go_together_over_the_papers_method(monkeypatch):
     both = written_out(PriorZeroSettings, env=HOUSE, preset="quick,lora", network={"layers": 1})
     assert (both.steps, both.network.embed, both.network.layers) == (12, 96, 1)
     assert both.language_learner.lora_rank == 16
-    for first, second in (("quick", "pure"), ("debug", "pure"), ("quick", "sft"), ("quick", "v1")):
-        given = written_out(PriorZeroSettings, env=HOUSE, preset=f"{first},{second}")
-        turned = written_out(PriorZeroSettings, env=HOUSE, preset=f"{second},{first}")
-        assert given.model_dump(exclude={"preset"}) == turned.model_dump(exclude={"preset"})
-        assert (given.language is None) == (second == "pure")
+    for preset, weight in (("quick,sft", 0.0), ("sft,quick", 0.3)):  # the later one wins
+        given = written_out(PriorZeroSettings, env=HOUSE, preset=preset)
+        assert given.language_learner.rft_weight == weight
     old = written_out(PriorZeroSettings, env=HOUSE, steps=1, preset="v1")
     assert (old.language.kind, old.root.mode, old.phase) == ("generate", "replace", "parallel")
     assert (old.language_learner.sft_weight, old.language_learner.rft_weight) == (0.5, 0.3)
@@ -492,7 +490,7 @@ def test_presets_go_together_over_the_papers_method(monkeypatch):
     )
     for value in ("1", "True"):
         monkeypatch.setenv("DEBUG_MODE", value)
-        assert written_out(PriorZeroSettings, env=HOUSE).steps == 3
+        assert settings_of({"algorithm": "priorzero", "env": HOUSE}).steps == 3
     assert written_out(PriorZeroSettings, env=HOUSE, preset="quick").steps == 12
     with pytest.raises(ConfigError, match="Did you mean `quick`"):
         written_out(PriorZeroSettings, env=HOUSE, preset="quik")

@@ -388,7 +388,7 @@ def test_a_method_without_proposals_is_refused_where_there_is_no_list(given, tmp
 def test_a_taught_model_gets_its_own_prompt_unless_a_kind_is_named(algorithm, preset):
     def kind(**language):
         given = {"algorithm": algorithm, "env": ESCAPE, "preset": preset, "language": language}
-        return settings_of(given).language.kind
+        return settings_of(given | {"variant": "plain"}).language.kind
 
     assert {kind(model=name) for name in ("mini", "mini-prior", "recipe:math")} == {"own"}
     assert kind(model="tiny") == kind(model="mini", kind="score") == "score"

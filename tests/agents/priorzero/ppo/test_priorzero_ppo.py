@@ -24,6 +24,7 @@ from pz_agents.priorzero.ppo.trials import (
     reward_terms,
 )
 from pz_agents.priorzero.schedule import PriorZeroSchedule
+from pz_agents.training.run import settings_of
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError, DataError
 from tests.support.house import DOORS, HOUSE
@@ -111,7 +112,7 @@ def test_any_algorithm_that_only_compares_replies_can_train_the_language_model(n
 
 def test_debug_mode_is_the_preset_where_none_is_named(monkeypatch):
     monkeypatch.setenv("DEBUG_MODE", "1")
-    given = written_out(PpoSettings, {"env": GAME})
+    given = settings_of({"algorithm": "priorzero-ppo", "env": GAME})
     assert (given.groups_per_step, given.group_size) == (16, 2)
     assert (given.critic_update_steps, given.nodes) == (1, 1)
 
