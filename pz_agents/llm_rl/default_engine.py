@@ -31,8 +31,6 @@ from pz_envs.errors import PzError
 LEAST_PARAMETERS = 5e7
 """A smaller model has sampled its episodes before vLLM has started."""
 
-_PLACEMENT = ("engines", "colocate_all")
-
 _SHARES = (None, 0.6, 0.25)
 """The values of ``engine_memory`` that are tried; the first with most room in the caches wins."""
 
@@ -49,7 +47,7 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
     that has engines is fitted to the machine, as far as its settings allow.
     """
     has_fleet = getattr(settings, "workers", 0) or getattr(settings, "runtime", "local") != "local"
-    if has_fleet or any(settings.origin_of(name) != DEFAULT for name in _PLACEMENT):
+    if has_fleet or _is_placed(settings, machine):
         return cast(SomeSettings, make_room_for_reader(shrink_to_gpus(settings, machine), machine))
     workload = find_workload(settings)
     # A prior of the user's may need the network in its own process.
@@ -66,6 +64,7 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
     given = workload.training.engine_memory
     for share in (given,) if given else _SHARES:
         change = {"engines": 1, "colocate_all": True, "engine_memory": share}
+        change = {name: new for name, new in change.items() if new != getattr(settings, name)}
         changed = settings.model_copy(update=change, origin=MACHINE)
         try:
             plan = plan_memory(changed, machine)
@@ -76,6 +75,15 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
         if (room := (plan.cached_share, plan.engine_context)) > best:
             placed, best = changed, room
     return placed
+
+
+def _is_placed(settings: Any, machine: Machine | None) -> bool:
+    """Return whether the settings place the sampler. One engine on one card is pz's own choice."""
+    engines, sharing = settings.origin_of("engines"), settings.origin_of("colocate_all")
+    if engines.kind == "user" and settings.engines == 1:
+        may_share = settings.colocate_all or sharing == DEFAULT
+        return not (may_share and (machine or Machine.here()).gpus == 1)
+    return bool(engines != DEFAULT or sharing != DEFAULT)
 
 
 def survive_default_engine(train: _Train) -> _Train:

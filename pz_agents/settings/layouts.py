@@ -55,7 +55,10 @@ def choose_layout(run: Draft) -> dict[str, Any]:
 
 def plan_run(run: Draft) -> Any:
     """Return the memory plan of a draft in its best layout; None for a model that has none."""
-    return _plan(run.with_values(choose_layout(run)).validate())
+    settings = run.with_values(choose_layout(run)).validate()
+    if Machine.parse(settings.preset_gpus).gpus == 1:  # its engine is placed after the rules
+        settings = settings.model_copy(update={"engines": 0, "colocate_all": False})
+    return _plan(settings)
 
 
 def _list_layouts(settings: Any) -> Iterator[dict[str, Any]]:

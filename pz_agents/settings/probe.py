@@ -1,7 +1,7 @@
 """A short, deterministic look at an environment: its commands and how long its episodes are.
 
 It plays a few training tasks with fixed seeds, by the expert where there is one and by random
-commands. No model is loaded, and no rule here knows any environment.
+commands. No model is loaded. A game that is slow to load has its lists in ``tables/games.toml``.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Any
+from typing import Any, cast
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.rollout.probe import Move, Script, make_random_script, play_script
+from pz_agents.settings.presets import read_table
 from pz_envs import catalog
 from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import DataError
@@ -56,8 +57,6 @@ class Probe:
         replies: what the expert said.
         expert_turns: of the expert's longest episode; 0 without an expert.
         random_turns: of the longest episode of random commands; 0 with an expert.
-        instruction: that of the first episode.
-        observations: those of the states in ``lists``.
     """
 
     limit: int
@@ -66,8 +65,6 @@ class Probe:
     replies: tuple[str, ...] = ()
     expert_turns: int = 0
     random_turns: int = 0
-    instruction: str = ""
-    observations: tuple[str, ...] = ()
 
 
 def probe_environment(env: str, env_kwargs: Mapping[str, Any]) -> Probe:
@@ -79,12 +76,12 @@ def probe_environment(env: str, env_kwargs: Mapping[str, Any]) -> Probe:
     if env in (DATA_ENV, QUESTIONS_ENV):
         return Probe(limit=1)
     row = catalog.find(env)
-    if catalog.missing(row) is not None:
-        return Probe(row.max_turns)
-    try:
-        return _probe(*_cache_key(row.id, env_kwargs))
-    except DataError:  # the run's own check says which file is missing
-        return Probe(row.max_turns)
+    modes = read_table("games")["known_lists"].get(row.family, {})
+    if known := modes.get(str(env_kwargs.get("admissible_mode", "all"))):
+        commands = tuple(known["commands"])
+        is_listed = env_kwargs.get("admissible_commands") is not False
+        return Probe(row.max_turns, "action", (commands * known["times"] * is_listed,), commands)
+    return _look(_probe, env, env_kwargs) or Probe(row.max_turns)
 
 
 def choose_turn_limit(probe: Probe) -> int:
@@ -114,71 +111,68 @@ class GameTraits:
     can_snapshot: bool = False
 
 
-def declared_traits(env: str) -> GameTraits:
-    """Return the traits that a game's catalogue row suggests; the game is not made."""
-    if env in (DATA_ENV, QUESTIONS_ENV):
-        return GameTraits(is_fixed=False, lists_commands=False)
-    row = catalog.find(env)
-    family = catalog.find_family(row.family)
-    has_splits = bool(row.train_kwargs or row.eval_kwargs)
-    return GameTraits(family.has_rooms and not has_splits, family.lists_commands)
-
-
 def probe_traits(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits:
     """Return a game's traits: from its catalogue row where that says enough, else by playing.
 
     Raises:
         ConfigError: there is no such environment, or it does not take these arguments.
     """
-    declared = declared_traits(env)
     if env in (DATA_ENV, QUESTIONS_ENV):
-        return declared
+        return GameTraits(is_fixed=False, lists_commands=False)
     row = catalog.find(env)
     family = catalog.find_family(row.family)
     has_splits = bool(row.train_kwargs or row.eval_kwargs)
+    declared = GameTraits(family.has_rooms and not has_splits, family.lists_commands)
     # An adventure's arguments may name one story in place of its splits.
-    is_declared = row.family in catalog.families() and has_splits != family.has_rooms
-    if is_declared or catalog.missing(row) is not None:
+    if row.family in catalog.families() and has_splits != family.has_rooms:
         return declared
-    try:
-        return _probe_traits(*_cache_key(row.id, env_kwargs), _COMPARED_TURNS)
-    except DataError:  # the run's own check says which file is missing
-        return declared
+    return _look(_probe_traits, env, env_kwargs, _COMPARED_TURNS) or declared
 
 
 def probe_one_game(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits | None:
     """Return the traits that longer play shows; None for a game that cannot be made here."""
     if env in (DATA_ENV, QUESTIONS_ENV):
-        return declared_traits(env)
-    row = catalog.find(env)
-    if catalog.missing(row) is not None:
-        return None
-    try:
-        return _probe_traits(*_cache_key(row.id, env_kwargs), _ROUTE_TURNS)
-    except DataError:  # the run's own check says which file is missing
-        return None
+        return probe_traits(env, env_kwargs)
+    return cast(GameTraits | None, _look(_probe_traits, env, env_kwargs, _ROUTE_TURNS))
 
 
 def has_unlisted_turns(env: str, env_kwargs: Mapping[str, Any]) -> bool:
     """Return whether random play meets a turn without a list. pz's own families are not played."""
+    is_own = catalog.find(env).family in catalog.families()
+    return not is_own and bool(_look(_meets_unlisted_turn, env, env_kwargs))
+
+
+def _look(play: Callable[..., Any], env: str, env_kwargs: Mapping[str, Any], *args: int) -> Any:
+    """Return what ``play`` sees of a game, once for each edit of its file; None if it is absent."""
     row = catalog.find(env)
-    if row.family in catalog.families() or catalog.missing(row) is not None:
-        return False
+    if catalog.missing(row) is not None:
+        return None
+    file = row.id.rpartition(":")[0]
+    edited = os.stat(file).st_mtime_ns if os.path.isfile(file) else 0
+    kwargs = json.dumps(dict(env_kwargs), sort_keys=True, default=str)
     try:
-        return _meets_unlisted_turn(*_cache_key(row.id, env_kwargs), row.max_turns)
+        return _look_once(play, row.id, kwargs, edited, *args)
     except DataError:  # the run's own check says which file is missing
-        return False
+        return None
 
 
-@functools.lru_cache(maxsize=64)
-def _meets_unlisted_turn(env_id: str, env_kwargs: str, edited: int, max_turns: int) -> bool:
-    kwargs = {"admissible_commands": True, **json.loads(env_kwargs)}
+@functools.lru_cache(maxsize=256)
+def _look_once(play: Callable[..., Any], env_id: str, kwargs: str, edited: int, *args: int) -> Any:
+    return play(env_id, json.loads(kwargs), *args)
+
+
+def _open(env_id: str, kwargs: Mapping[str, Any], *, listing: bool = True) -> closing[TextEnv]:
+    kwargs = {"admissible_commands": listing, **kwargs}
+    return closing(catalog.make_env(env_id, purpose="train", **kwargs))
+
+
+def _meets_unlisted_turn(env_id: str, kwargs: Mapping[str, Any]) -> bool:
     script, turns_left = _make_sorted_script(known_commands), _TURNS
-    with closing(catalog.make_env(env_id, purpose="train", **kwargs)) as env:
+    with _open(env_id, kwargs) as env:
         for number in range(_EPISODES):
             # A run survives an episode in which the game fails, so its probe must too.
             with suppress(Exception):
-                turns = min(max_turns, turns_left)
+                turns = min(catalog.find(env_id).max_turns, turns_left)
                 for move in play_script(env, script, _seed(number), turns):
                     if known_commands(move.info) is None:
                         return True
@@ -188,19 +182,10 @@ def _meets_unlisted_turn(env_id: str, env_kwargs: str, edited: int, max_turns: i
     return False
 
 
-def _cache_key(env_id: str, env_kwargs: Mapping[str, Any]) -> tuple[str, str, int]:
-    """Return a game's id, its arguments as JSON, and when its file was last edited."""
-    file = env_id.rpartition(":")[0]
-    edited = os.stat(file).st_mtime_ns if os.path.isfile(file) else 0
-    return env_id, json.dumps(dict(env_kwargs), sort_keys=True, default=str), edited
-
-
-@functools.lru_cache(maxsize=64)
-def _probe_traits(env_id: str, env_kwargs: str, edited: int, turns: int) -> GameTraits:
+def _probe_traits(env_id: str, kwargs: Mapping[str, Any], turns: int) -> GameTraits:
     """Play the same random commands under several seeds; a fixed game answers alike."""
-    kwargs = {"admissible_commands": True, **json.loads(env_kwargs)}
     transcripts = set()
-    with closing(catalog.make_env(env_id, purpose="train", **kwargs)) as env:
+    with _open(env_id, kwargs) as env:
         for number in range(_EPISODES):
             script = _make_sorted_script(itemgetter("admissible_commands"))
             moves = list(play_script(env, script, _seed(number), turns))
@@ -223,20 +208,14 @@ def _probe_traits(env_id: str, env_kwargs: str, edited: int, turns: int) -> Game
     )
 
 
-@functools.lru_cache(maxsize=64)
-def _probe(env_id: str, env_kwargs: str, edited: int) -> Probe:
-    limit = find_turn_limit(env_id, json.loads(env_kwargs))
-
-    def make(*, listing: bool) -> closing[TextEnv]:
-        kwargs = {"admissible_commands": listing, **json.loads(env_kwargs)}
-        return closing(catalog.make_env(env_id, purpose="train", **kwargs))
-
-    with make(listing=False) as env:
+def _probe(env_id: str, kwargs: Mapping[str, Any]) -> Probe:
+    limit = find_turn_limit(env_id, kwargs)
+    with _open(env_id, kwargs, listing=False) as env:
         tag, solved = env.reply_tag, list(_play(env, max(limit, _EXPERT_TURNS), by_expert=True))
     replies = tuple(move.command for episode in solved for move in episode if move.command)
-    with make(listing=True) as env:
+    with _open(env_id, kwargs) as env:
         listed = list(_play(env, _LISTED_TURNS if replies else limit, by_expert=bool(replies)))
-    moves = [move for episode in listed for move in episode]
+    moves = (move for episode in listed for move in episode)
     lists = tuple(tuple(move.info["admissible_commands"] or ()) for move in moves)
     longest = max(map(len, solved if replies else listed))
     if longest > limit:  # its arguments have made the tasks longer
@@ -248,8 +227,6 @@ def _probe(env_id: str, env_kwargs: str, edited: int) -> Probe:
         replies=replies,
         expert_turns=longest if replies else 0,
         random_turns=0 if replies else longest,
-        instruction=moves[0].info["instruction"],
-        observations=tuple(move.observation for move in moves),
     )
 
 

@@ -31,6 +31,7 @@ from pz_agents.models.vllm import EngineSettings
 from pz_agents.models.weights.adapters import add_adapter, has_adapter, merged_state
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
+from pz_agents.settings import resolve
 from pz_agents.training import checkpoint
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import settings_of
@@ -282,6 +283,17 @@ def test_one_card_gets_a_vllm_engine_beside_its_learner(with_vllm, half_a_billio
     for algorithm in ("priorzero", "priorzero-ppo"):
         guided = settings(algorithm=algorithm, steps=1, language={"model": half_a_billion})
         assert add_default_engine(guided, Machine.parse("1x80")).engines == 1
+
+
+@pytest.mark.parametrize("typed", [{"engines": 1}, {"engines": 1, "colocate_all": True}])
+@pytest.mark.parametrize("algorithm", ["grpo", "priorzero"])
+def test_typing_the_default_engine_changes_nothing(algorithm, typed):
+    given = {"algorithm": algorithm, "env": "pz/Countdown-v0", "preset_gpus": "1x80"}
+    given["model"] = "Qwen/Qwen2.5-1.5B-Instruct"
+    card = Machine.parse("1x80")
+    chosen = add_default_engine(resolve(given), card)
+    assert (chosen.engines, chosen.colocate_all) == (1, True)
+    assert add_default_engine(resolve(given | typed), card) == chosen
 
 
 @pytest.mark.parametrize(

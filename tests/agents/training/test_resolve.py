@@ -134,3 +134,9 @@ def test_steps_change_only_the_length(given):
 @pytest.mark.parametrize("env", [SUMS, "pz/ScienceWorld-v0"])
 def test_gpus_leave_the_games_rules_alone(env):
     assert resolve({"env": env, "model": QWEN, "preset_gpus": "8x80"}).env_kwargs == {}
+
+
+@pytest.mark.parametrize(("env", "way"), [("-FindNonLivingThing", "whole"), ("", True)])
+def test_scienceworld_is_resolved_without_its_engine(env, way, monkeypatch):
+    monkeypatch.delattr("pz_envs.scienceworld.env.Simulator")
+    assert resolve({"env": f"pz/ScienceWorld{env}-v0", "model": "tiny"}).choose == way
