@@ -252,7 +252,7 @@ def train(
     chosen = place(chosen)
     trainer = find_trainer(chosen)
     if why:
-        say("\n".join(explain_settings(chosen, folder)))
+        say("\n".join(explain_settings(chosen)))
         return
     if print_config:
         typer.echo(json.dumps(chosen.resolved(), indent=1))
@@ -289,15 +289,14 @@ def _start_line(settings: RunSettings, folder: Path) -> str:
     """Return what is about to be trained, where, and what pz has chosen for it."""
     from pz_agents.algorithms import short_name
     from pz_agents.methods import method_name
-    from pz_agents.settings.report import describe_choices, describe_language_model, name_presets
+    from pz_agents.settings.report import describe_choices, describe_language_model
 
-    model, presets = describe_language_model(settings), name_presets(settings, folder)
     further = (getattr(share, "env", share) for share in getattr(settings, "envs", ()))
     envs = ", ".join(dict.fromkeys((settings.env, *further)))
     parts = (
         f"{short_name(method_name(settings.resolved()))} on {envs}",
-        model,
-        presets and f"presets {presets}",
+        describe_language_model(settings),
+        settings.preset and f"presets {settings.preset}",
         f"steps {settings.steps}" + (f", minutes {settings.minutes:g}" if settings.minutes else ""),
         f"folder {folder}",
         describe_choices(settings),

@@ -112,7 +112,7 @@ def select_trainer(given: Mapping[str, Any], *, has_prior: bool = False) -> dict
     trainer = method.guided if is_guided or name == method.guided else None
     values = {**given, "algorithm": trainer or method.trainer}
     if method.presets:
-        named = [preset for preset in _presets(given) if preset != method.presets[0]]
+        named = [preset for preset in list_preset_names(given) if preset != method.presets[0]]
         values["preset"] = ",".join([method.presets[0], *named])
     return values
 
@@ -148,12 +148,14 @@ def list_spellings(algorithm: str) -> set[str]:
 def other_presets(settings: Mapping[str, Any]) -> list[str]:
     """Return the presets that ``settings`` name, but the one that their method's name implies."""
     method = METHODS.get(method_name(settings).removesuffix("+ppo"))
-    return [name for name in _presets(settings) if not method or name not in method.presets[:1]]
+    return [
+        name for name in list_preset_names(settings) if not method or name not in method.presets[:1]
+    ]
 
 
 def has_prior(settings: Mapping[str, Any]) -> bool:
     """Return whether a language model guides the method that ``settings`` select."""
-    if "pure" in _presets(settings) or settings.get("language", "") in (None, "none"):
+    if "pure" in list_preset_names(settings) or settings.get("language", "") in (None, "none"):
         return False
     return select_trainer(settings)["algorithm"] in {method.guided for method in METHODS.values()}
 
@@ -161,8 +163,9 @@ def has_prior(settings: Mapping[str, Any]) -> bool:
 def _selects(settings: Mapping[str, Any], method: Method) -> bool:
     if (section := method.presets[0]) in settings:
         return settings[section] is not None
-    return not set(method.presets).isdisjoint(_presets(settings))
+    return not set(method.presets).isdisjoint(list_preset_names(settings))
 
 
-def _presets(settings: Mapping[str, Any]) -> list[str]:
+def list_preset_names(settings: Mapping[str, Any]) -> list[str]:
+    """Return the names in the setting `preset`, which has commas between them."""
     return [name.strip() for name in str(settings.get("preset") or "").split(",") if name.strip()]

@@ -6,13 +6,11 @@ Settings come from presets, then from ``--config``, then from other options, the
 from __future__ import annotations
 
 import contextlib
-import functools
-import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents.algorithms import ALGORITHMS, TRAINERS, is_algorithm, load_trainer, short_name
+from pz_agents.algorithms import load_trainer, short_name
 from pz_agents.config import has_place, merge_settings, new_place, set_nested
 from pz_agents.config.files import read_settings_value, shorten
 from pz_agents.methods import LEARN, METHODS, method_name
@@ -79,7 +77,6 @@ def choose_settings(
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
-    from pz_agents.policy_records.play import PlayRecord
     from pz_agents.settings import resolve
     from pz_agents.settings.earlier_runs import change_settings, read_settings
     from pz_agents.training import checkpoint
@@ -89,25 +86,12 @@ def choose_settings(
     resume = options.get("resume", "auto")
     goes_on = from_run is None and names_no_tasks(options)
     if out is not None and goes_on and (saved := read_settings(out)):
-        changes = _read_options(options, data_split="both")
-        changed = change_settings(saved, changes, read_ending(out, saved))
+        changed = change_settings(saved, _read_options(options), read_ending(out, saved))
         return keep_stored_values(changed, out, resume), out
-    source = str(options["config"] or "train")
-    given = _read_options(options, data_split="both")
+    given = _read_options(options)
     named = given.pop("out", None)
-    folder = out or (Path(str(named)) if named else None)
-    build = functools.partial(resolve, source=source, from_run=from_run)
-    if folder is None:
-        folder = Path(_default_folder(build(given, record=PlayRecord()), given))
-    if options["data"]:
-        # A run that began on whole files, as all runs of earlier releases did, goes on with them.
-        with contextlib.suppress(PzError):
-            began = getattr(read_settings(folder), "datasets", ())
-            if began and all(source.split == "train" for source in began):
-                whole = _read_options(options, data_split="train")
-                whole.pop("out", None)
-                given = whole if build(whole, record=PlayRecord()).datasets == began else given
-    settings = build(given)
+    settings = resolve(given, str(options["config"] or "train"), from_run=from_run)
+    folder = out or Path(str(named or _default_folder(settings, given)))
     saved = None
     with contextlib.suppress(PzError):  # a damaged run is reported when it is resumed
         saved = read_settings(folder) if list(checkpoint.candidates(folder, resume)) else None
@@ -133,7 +117,7 @@ def names_no_tasks(options: Mapping[str, Any]) -> bool:
     return not names_tasks(given)
 
 
-def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]:
+def _read_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return all that the user set, in ``--config`` and on the command line."""
     from pz_agents.settings.given import read_config
 
@@ -143,7 +127,7 @@ def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]
     if envs:
         flags["env"] = envs[0]
     if options["data"]:
-        flags["datasets"] = [{"path": path, "split": data_split} for path in options["data"]]
+        flags["datasets"] = [{"path": path, "split": "both"} for path in options["data"]]
     about_data = [text for text in options["settings"] if _is_about_datasets(text)]
     flags = parse_assignments([t for t in options["settings"] if t not in about_data], flags)
     file = read_config(Path(options["config"])) if options["config"] else {}
@@ -196,36 +180,24 @@ def _assign_to_datasets(values: Mapping[str, Any], assignment: Assignment) -> di
 
 def _default_folder(settings: Any, given: Mapping[str, Any]) -> str:
     """Return a folder that names the run: its algorithm, environment or files, model and seed."""
-    from pz_agents.settings.earlier_runs import read_settings
-
-    algorithm = short_name(settings.algorithm).replace(".py:", "-").replace(":", "-")
+    algorithm = short_name(settings.algorithm)
     model = f"-{Path(settings.model).name}" if getattr(settings, "model", None) else ""
     if algorithm == LEARN:
         algorithm += f"-{Path(settings.agent).name.removesuffix('.py')}"
     name = str(given.get("algorithm"))
     if name in METHODS and (name != settings.algorithm or name == "planner"):
         algorithm, model = name, f"-{Path(given['model']).name}" if "model" in given else ""
-
-    def named(tasks: str) -> str:
-        folder = f"runs/{algorithm}-{tasks}{model}-s{settings.seed}"
-        # Earlier releases left the colons in.
-        return folder if os.path.isdir(folder) else folder.replace(".py:", "-").replace(":", "-")
-
-    by_env = named(settings.env.rpartition("/")[2])
-    paths = [source.path for source in getattr(settings, "datasets", ())]
-    if not paths:
-        return by_env
-    with contextlib.suppress(PzError):  # earlier releases gave all runs on files this folder
-        began = getattr(read_settings(Path(by_env)), "datasets", ())
-        if [source.path for source in began] == paths:
-            return by_env
-    return named("+".join(Path(path).stem for path in paths)[:80])
+    files = "+".join(Path(source.path).stem for source in getattr(settings, "datasets", ()))
+    tasks = files[:80] or settings.env.rpartition("/")[2]
+    return f"runs/{algorithm}-{tasks}{model}-s{settings.seed}".replace(".py:", "-").replace(
+        ":", "-"
+    )
 
 
 def explain_unknown_word(word: str, algorithm: str | None, options: Sequence[str]) -> str:
     """Return what to say about a word on the command line that is none of train's ``options``."""
     if not word.startswith("-"):
-        return f"train takes no argument `{word}`; write {_option_for(word)} {word}"
+        return f"train takes no argument `{word}`; write its option before it, such as --env"
     word = word.partition("=")[0]
     kind = load_trainer(algorithm or "").Settings
     name = word.lstrip("-").replace("-", "_")
@@ -234,21 +206,3 @@ def explain_unknown_word(word: str, algorithm: str | None, options: Sequence[str
     if place := new_place(kind, name):
         return f"No such option: {word}{place}. Settings are given as --set NAME=VALUE"
     return f"No such option: {word}.{did_you_mean(word, options)} All: pz-agents train --help"
-
-
-def _option_for(word: str) -> str:
-    """Return the option of ``train`` that most likely takes ``word``."""
-    from pz_agents.settings.presets import list_names
-
-    suffix = Path(word).suffix.lower()
-    if word in ALGORITHMS or word in TRAINERS or is_algorithm(word):
-        return "--algorithm"
-    if word.startswith("pz/") or ".py:" in word:
-        return "--env"
-    if set(word.split(",")) <= {"none", *list_names("grpo"), *list_names("priorzero")}:
-        return "--preset"
-    if "=" in word:
-        return "--set"
-    if suffix in (".jsonl", ".csv", ".tsv", ".parquet", ".xlsx"):
-        return "--data"
-    return "--out" if Path(word, "checkpoints").is_dir() else "--config"

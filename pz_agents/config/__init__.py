@@ -237,11 +237,6 @@ def nest_model(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dic
     return merge_settings(values, {"language": {"model": model}})
 
 
-def has_section(kind: type[pydantic.BaseModel], name: str) -> bool:
-    """Return whether the setting ``name`` of ``kind`` has settings of its own in it."""
-    return _model_in(kind.model_fields[name].annotation) is not None
-
-
 def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> str:
     path = shorten(".".join(str(part) for part in problem["loc"]))
     if problem["type"] == "extra_forbidden":
@@ -256,8 +251,6 @@ def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> s
         hint = _suggest_key(kind, section, shorten(str(key)), values)
         return f"unknown key `{path}`.{hint}{_KNOWN}{', '.join(known)}"
     if problem["type"] == "missing":
-        if path == "steps":
-            return "`steps` is missing; set it, e.g. --steps 100, or take the preset `quick`"
         return f"`{path}` is missing; give it a value"
     said = problem["msg"].removeprefix("Value error, ")
     value = problem["input"]

@@ -35,7 +35,6 @@ from pz_agents.llm_rl.fresh_start import drop_unused_fresh_model, resolve_fresh_
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step, needs_wins
 from pz_agents.models import load_model, starting_model
-from pz_agents.models.size import warn_of_high_rate
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, episode_key
 from pz_agents.rollout import ExperienceStore
@@ -175,7 +174,6 @@ class LanguageModelTrainer(Trainer):
         self._recited_rows = run_mixture(settings, "train") if recites else None
         self._evaluated: list[str] = []
         self._is_published = self._is_committing = False
-        warn_of_high_rate(settings, self.learner.module)
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:

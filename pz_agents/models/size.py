@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import json
-import logging
 import re
 from pathlib import Path
-from typing import Any
 
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
@@ -29,12 +27,11 @@ _REINFORCEMENT_RATES = ((1e9, 1e-6), (3e8, 1e-5), (1e7, 3e-5), (0.0, 2e-4))
 _ADAPTER_RATE = 1e-4
 _SIZE_IN_NAME = re.compile(r"(?<![a-z\d.])(?:\d+x)?(\d+(?:\.\d+)?)([bm])(?![a-z\d])")
 
-_logger = logging.getLogger(__name__)
-
 
 def imitation_rate(model: str, *, adapter: bool) -> float | None:
     """Return the rate at which a large model imitates; None for a small or unknown one."""
-    rate = _rate_for(_estimate_parameters(model))
+    parameters = _estimate_parameters(model)
+    rate = next((rate for least, rate in _RATES if parameters >= least), None)
     return _ADAPTER_RATE if rate and adapter else rate
 
 
@@ -54,22 +51,6 @@ def count_parameters(model: str) -> float:
         folder = base_folder(model_folder(model, weights=False), weights=False)
         return _estimate_parameters(str(folder))
     return _estimate_parameters(model)
-
-
-def warn_of_high_rate(settings: Any, network: Any) -> None:
-    """Warn if all weights of a large ``network`` are trained far faster than is usual."""
-    count = sum(weight.numel() for weight in network.parameters())
-    usual = _rate_for(count)
-    if usual and not settings.lora_rank and settings.learning_rate > 5 * usual:
-        _logger.warning(
-            "`learning_rate` is %g for all %.1f billion weights, which may ruin the model. Usual "
-            "are %g for imitation and 1e-06 for RL",
-            *(settings.learning_rate, count / 1e9, usual),
-        )
-
-
-def _rate_for(parameters: float) -> float | None:
-    return next((rate for least, rate in _RATES if parameters >= least), None)
 
 
 def _estimate_parameters(model: str) -> float:

@@ -19,7 +19,6 @@ from pz_agents.settings.earlier_runs import read_start
 from pz_agents.settings.given import name_objects
 from pz_agents.settings.method import choose_method
 from pz_agents.settings.presets import list_defaults, list_presets
-from pz_agents.settings.report import warn_of_other_play
 from pz_agents.settings.rules import list_rules
 
 
@@ -51,6 +50,4 @@ def resolve(
     run.set_defaults(list_defaults(run))
     for rule in list_rules(run):
         run.apply(rule)
-    settings = run.validate()
-    warn_of_other_play(settings, record)
-    return settings
+    return run.validate()

@@ -32,7 +32,7 @@ def read_settings(folder: Path) -> Any:
         return None
     values, origins = read_stored_run(path, folder)
     kind = find_trainer(values).Settings
-    settings = parse_sources(kind, [Source(USER, {**values, "preset": ""})], str(path))
+    settings = parse_sources(kind, [Source(USER, values)], str(path))
     stored = {key: origin._replace(is_stored=True) for key, origin in origins.items()}
     return settings._with_origins({(): DEFAULT._replace(is_stored=True), **stored})
 

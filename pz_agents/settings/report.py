@@ -3,56 +3,30 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Iterator
-from pathlib import Path
 
-from pz_agents.config.differences import compare_settings, describe_other_play, spell_setting
+from pz_agents.config.differences import spell_setting
 from pz_agents.config.origins import flatten_settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models.bundled_tasks import describe_unfit_model
-from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.settings.ignored import list_ignored
-from pz_agents.training.resuming import StoredRun, read_stored_run
 from pz_agents.training.settings import RunSettings, TrainSettings
-from pz_envs.errors import PzError
 
 _SHOWN_CHOICES = ("algorithm", "variant", "env_kwargs", "max_turns")
 
-_logger = logging.getLogger(__name__)
 
-
-def explain_settings(settings: RunSettings, folder: Path) -> Iterator[str]:
+def explain_settings(settings: RunSettings) -> Iterator[str]:
     """Yield a line for each setting, with its value and its origin.
 
-    A value that the run in ``folder`` has stored also says how that run got it, if it has a record.
+    A stored value also says how its run got it, unless that was by default or is not known.
     """
-    stored = _read_run(folder)
-    has_record = stored is not None and bool(stored.origins)
-    values = settings.resolved() | {"preset": name_presets(settings, folder)}
-    for path, value in flatten_settings(values, in_lists=True):
+    for path, value in flatten_settings(settings.resolved(), in_lists=True):
         is_word = isinstance(value, str) and value and value.isprintable()
         text = value if is_word else json.dumps(value)
         origin = settings.origin_of(*path)
-        first = f": {origin._replace(is_stored=False)}" if origin.is_stored and has_record else ""
+        is_known = origin.is_stored and origin.kind != "default"
+        first = f": {origin._replace(is_stored=False)}" if is_known else ""
         yield f"{'.'.join(path)} = {text} ({origin}{first})"
-
-
-def name_presets(settings: RunSettings, folder: Path) -> str:
-    """Return a run's presets, also where its settings were read from ``folder`` without them."""
-    if settings.preset or not settings.origin_of("preset").is_stored:
-        return settings.preset
-    if (stored := _read_run(folder)) and (names := stored.values.get("preset")):
-        return str(names)
-    # After a resume by its folder alone, only its origins name them.
-    return ",".join(dict.fromkeys(o.name for o in settings.origins.values() if o.kind == "preset"))
-
-
-def _read_run(folder: Path) -> StoredRun | None:
-    try:
-        return read_stored_run(folder / "config.json", folder)
-    except PzError:  # a new run has no such file
-        return None
 
 
 def describe_language_model(settings: RunSettings) -> str:
@@ -77,26 +51,7 @@ def describe_choices(settings: RunSettings) -> str:
 
 def list_remarks(settings: RunSettings) -> list[str]:
     """Return the warnings about a run's settings, on which only the user can decide."""
-    lines = [*_list_unfit_models(settings), _describe_long_warm_start(settings)]
-    return list(filter(None, [*lines, *list_ignored(settings)]))
-
-
-def warn_of_other_play(settings: RunSettings, record: PlayRecord | None) -> None:
-    """Warn if given settings differ from how the starting model was trained to play."""
-    if record is not None or not isinstance(settings, TrainSettings):
-        return
-    if settings.origin_of("model").kind == "rule":
-        return
-    record = read_play_record(settings.model)
-    played = record.agent_kwargs() | record.in_env(settings.env).model_dump(exclude_none=True)
-    then, now = (
-        {".".join(path): value for path, value in flatten_settings(values)}
-        for values in (played, settings.resolved())
-    )
-    kinds = {name: settings.origin_of(*name.split(".")).kind for name in then if name in now}
-    given = (name for name in kinds if kinds[name] in ("user", "preset"))
-    if differences := compare_settings(now, then, given):
-        _logger.warning("%s", describe_other_play(settings.model, differences))
+    return [*_list_unfit_models(settings), *list_ignored(settings)]
 
 
 def _list_unfit_models(settings: RunSettings) -> list[str]:
@@ -110,14 +65,3 @@ def _list_unfit_models(settings: RunSettings) -> list[str]:
         games.append((env, {**shared, **getattr(share, "env_kwargs", {})}))
     texts = (describe_unfit_model(model, env, kwargs) for env, kwargs in games)
     return [f"warning: {text}" for text in dict.fromkeys(texts) if text]
-
-
-def _describe_long_warm_start(settings: RunSettings) -> str:
-    """Return a line if the warm start may take all steps of the run."""
-    warm_start = getattr(settings, "warm_start", None)
-    if warm_start is None or warm_start.steps < settings.steps:
-        return ""
-    return (
-        f"`steps` is {settings.steps} and `warm_start.steps` is {warm_start.steps}, so the world "
-        "model may stay untrained. For a search, lower `warm_start.steps`"
-    )

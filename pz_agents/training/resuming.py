@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from pz_agents.algorithms import short_name
 from pz_agents.config import parse_settings
+from pz_agents.config.files import shorten
 from pz_agents.config.origins import (
     ABSENT,
     DEFAULT,
@@ -26,7 +27,7 @@ from pz_agents.config.origins import (
     find_origin,
     flatten_settings,
 )
-from pz_agents.methods import trainer_name
+from pz_agents.methods import list_preset_names, trainer_name
 from pz_agents.migrate import upgrade_origins
 from pz_agents.models.transport import is_equivalent
 from pz_agents.training import checkpoint
@@ -44,8 +45,6 @@ _ALSO_FREE = (
     ("language_learner", "max_tokens_per_microbatch"),
 )
 """Settings that a resumed run may change, though cell ids have them."""
-
-_MOST_NAMED = 8
 
 _logger = logging.getLogger(__name__)
 
@@ -116,19 +115,8 @@ def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> Som
 
 
 def check_stored(config: Path, settings: RunSettings, run: Path) -> None:
-    """Do ``check_resumable`` with the settings in the file ``config``; inputs may have moved."""
-    _refuse_changes(_read_aligned(config, settings, run), settings, str(run))
-
-
-def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str) -> None:
-    """Compare the settings a run was started with to those it is to go on with.
-
-    ``steps`` may grow while the learning rate does not depend on them.
-
-    Raises:
-        ConfigError: a setting that weights depend on has changed; the message names it.
-    """
-    _refuse_changes(StoredRun(dict(saved), {}), settings, folder)
+    """Raise ConfigError unless the run whose settings are in ``config`` can go on with these."""
+    refuse_changes(_read_aligned(config, settings, run), settings, str(run))
 
 
 def find_decay(settings: RunSettings) -> str | None:
@@ -140,11 +128,6 @@ def find_decay(settings: RunSettings) -> str | None:
 def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
     stored = read_stored_run(config, run)
     return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
-
-
-def _has_other_trainer(stored: StoredRun, settings: RunSettings) -> bool:
-    values = {**stored.values, "algorithm": settings.algorithm}
-    return trainer_name(values) != trainer_name(dict(settings))
 
 
 def _keep_values(
@@ -165,14 +148,13 @@ def _keep_values(
         resumed = change_values(
             settings, values, {path: origins[path]._replace(is_stored=True) for path in values}
         )
-        _refuse_changes(stored, resumed, "")
+        refuse_changes(stored, resumed, "")
     except ConfigError:
         return settings
     named = [f"`{'.'.join(path)}` {_show(old)} ({_show(new)})" for path, old, new in kept]
-    more = f", and {len(kept) - _MOST_NAMED} more" * (len(kept) > _MOST_NAMED)
     _logger.warning(
         "the run goes on with the values that it began with (a new run's in brackets): %s",
-        ", ".join(named[:_MOST_NAMED]) + more,
+        shorten(", ".join(named), 500),
     )
     return resumed
 
@@ -198,26 +180,18 @@ def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> 
         was_chosen = then.kind in ("preset", "method", "rule") and change.path != ("preset_gpus",)
         if not (was_chosen and change.path[0] in RunSettings.model_fields):
             return True
-    if not stored.origins:
-        is_named = settings.origin_of("preset").kind == "user"
-        return is_named and settings.preset != stored.values.get("preset")
-    if now.kind == "preset" and now.name not in _list_presets(stored.values, stored.origins):
+    if now.kind == "preset" and now.name not in list_preset_names(stored.values):
         return True
     if then.kind == "user":
         return change.path != ("steps",) or change.new > change.old
-    return then.kind == "preset" and then.name not in _list_presets(
-        dict(settings), settings.origins
-    )
+    return then.kind == "preset" and then.name not in list_preset_names(dict(settings))
 
 
-def _list_presets(values: Mapping[str, Any], origins: Origins) -> set[str]:
-    """Return a run's presets. After a resume by its folder alone, only its origins name them."""
-    names = {origin.name for origin in origins.values() if origin.kind == "preset"}
-    return names.union(str(values.get("preset")).split(","))
+def refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> None:
+    """Raise ConfigError for a change that weights depend on; the user's own comes first.
 
-
-def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> None:
-    """Raise ConfigError for a change that a run cannot go on with; the user's own comes first."""
+    ``steps`` may grow while the learning rate does not depend on them.
+    """
 
     def rank(change: _Change) -> tuple[bool, bool]:
         is_given = settings.origin_of(*change.path).kind == "user"
@@ -244,12 +218,13 @@ def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list
     kind, algorithm = type(settings), stored.values.get("algorithm")
     if short_name(str(algorithm)) != short_name(settings.algorithm):  # a file may move
         return [_Change(("algorithm",), algorithm, settings.algorithm)]
-    if _has_other_trainer(stored, settings):
+    then = stored.values | {"algorithm": settings.algorithm}
+    if trainer_name(then) != trainer_name(dict(settings)):
         old, new = stored.values.get("world_model", "latent"), dict(settings).get("world_model")
         return [_Change(("world_model",), old, new)]
-    values = {name: value for name, value in stored.values.items() if name in kind.model_fields}
-    then = parse_settings(kind, values | {"preset": "", "algorithm": settings.algorithm}, source)
-    changes = compare_values(then.resolved(), settings.resolved())
+    values = {name: value for name, value in then.items() if name in kind.model_fields}
+    began = parse_settings(kind, values | {"preset": ""}, source)
+    changes = compare_values(began.resolved(), settings.resolved())
     return [change for change in changes if change.path[0] != "preset"]
 
 

@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+from pz_agents.training.resuming import StoredRun, refuse_changes
+
 SAMPLES = Path(__file__).parents[1] / "releases"
 
 
@@ -18,3 +20,8 @@ def store_config(run, values):
     path = Path(run, "checkpoints", "step_000001", "config.json")
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(values))
+
+
+def check_resumable(saved, settings, folder):
+    """Raise ConfigError unless a run that has stored these values can go on with ``settings``."""
+    refuse_changes(StoredRun(saved, {}), settings, folder)

@@ -16,7 +16,6 @@ the edges alone.
 
 from __future__ import annotations
 
-import logging
 import statistics
 from collections import Counter
 from collections.abc import Sequence
@@ -77,8 +76,6 @@ that knows no reward avoids the command that ends the game. Tried on Sandwich an
 
 WEIGHTS_FILE = "prior_weights.json"
 _MODES = ("both", "prior", "llm", "wm")
-
-_logger = logging.getLogger(__name__)
 
 
 class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
@@ -184,21 +181,6 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
     @property
     def _has_local_model(self) -> bool:
         return self.has_both_priors and self.guide.model.partition(":")[0] not in KINDS
-
-    @model_validator(mode="before")
-    @classmethod
-    def _drop_latent_settings(cls, values: Any) -> Any:
-        """Accept what a resumed run of PriorZero may change, whichever world model it has."""
-        if not isinstance(values, dict):
-            return values
-        latent = PriorZeroSettings.free - cls.model_fields.keys()
-        for name in sorted(latent & values.keys()):
-            field = PriorZeroSettings.model_fields.get(name)
-            if field is None or values[name] != field.default:
-                _logger.warning(
-                    "`%s` is ignored: the world model of text has no such setting", name
-                )
-        return {name: value for name, value in values.items() if name not in latent}
 
     @model_validator(mode="after")
     def _check_prior(self) -> Self:

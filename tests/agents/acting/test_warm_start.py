@@ -18,7 +18,6 @@ from pz_agents.acting.warm_start.validation import is_clear_lead
 from pz_agents.algorithms import find_trainer
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.settings.earlier_runs import change_settings
-from pz_agents.settings.report import list_remarks
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_agents.unizero.agent import UniZeroAgent
@@ -256,7 +255,6 @@ def test_run_within_warm_start_says_what_it_lacks(tmp_path, caplog, world_model)
     settings = build_settings(
         **SHORT | {"steps": 1}, **SMALL[world_model] | {"warm_start": {"steps": 4}}
     )
-    assert "may stay untrained" in list_remarks(settings)[-1]
     train(settings, tmp_path)
     assert list(read_episodes(tmp_path)) == []
     assert "a warm start keeps none" in caplog.text

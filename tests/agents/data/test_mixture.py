@@ -14,6 +14,8 @@ from stopping import check_resuming
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
+from stored_samples import check_resumable
+
 from pz_agents.cli import app
 from pz_agents.config import parse_settings
 from pz_agents.data.env import DataEnv
@@ -22,7 +24,6 @@ from pz_agents.data.settings import DATA_ENV, DataSource
 from pz_agents.data.table import select_rows
 from pz_agents.rollout import ExperienceStore
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.resuming import check_resumable
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
 from pz_envs.checks import check_env

@@ -124,16 +124,14 @@ def resolve(out, start, *assignments, **options):
     return choose_settings(options, out, start)[0]
 
 
-def test_a_run_that_starts_from_it_plays_alike_unless_told_otherwise(run, tmp_path, caplog):
+def test_a_run_that_starts_from_it_plays_alike_unless_told_otherwise(run, tmp_path):
     for settings in (
         resolve(tmp_path, run),
         resolve(tmp_path, None, model=str(run), env="pz/NumberLine-v0"),
     ):
         played = settings.choose, settings.max_turns, settings.max_new_tokens, settings.temperature
         assert played == ("whole", 3, 7, 0.7)
-    assert "differently" not in caplog.text
     assert resolve(tmp_path, run, "max_turns=8").max_turns == 8
-    assert caplog.text.count("max_turns=8 (the run: 3)") == 1
 
 
 def test_a_run_that_began_without_inheriting_goes_on_as_it_began(run, tmp_path):

@@ -5,7 +5,7 @@ import json
 import shutil
 
 import pytest
-from stored_samples import store_config
+from stored_samples import check_resumable, store_config
 
 from pz_agents.algorithms.r3l import retry_figures
 from pz_agents.errors import ModelError
@@ -15,7 +15,7 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot, find_template
 from pz_agents.prompting.conversation import for_family, system_text
 from pz_agents.prompting.reflection import FIELDS
-from pz_agents.training.resuming import check_resumable, keep_stored_values
+from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_agents.training.settings import algorithm_options
 from pz_envs.catalog import families

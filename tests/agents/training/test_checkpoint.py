@@ -6,10 +6,10 @@ import shutil
 import sys
 
 import pytest
+from stored_samples import check_resumable
 
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import MetricsLog, plot_metrics, read_metrics
-from pz_agents.training.resuming import check_resumable
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError, DataError
 

@@ -176,12 +176,8 @@ def test_runs_on_two_files_get_two_default_folders(tmp_path, monkeypatch):
         return choose_settings({"data": [file], "model": "tiny", "settings": [], "config": None})
 
     monkeypatch.chdir(tmp_path)
-    settings, first = folder("first.csv")
-    assert (first.name, folder("b.csv")[1].name) == ("grpo-first-tiny-s0", "grpo-b-tiny-s0")
-    earlier = Path("runs/grpo-Data-v0-tiny-s0")
-    earlier.mkdir(parents=True)
-    (earlier / "config.json").write_text(json.dumps(settings.resolved()))
-    assert (folder("first.csv")[1], folder("b.csv")[1].name) == (earlier, "grpo-b-tiny-s0")
+    names = [folder(file)[1].name for file in ("first.csv", "b.csv")]
+    assert names == ["grpo-first-tiny-s0", "grpo-b-tiny-s0"]
 
 
 def test_the_sample_of_rollouts_outlasts_the_checkpoints_and_episodes_says_why(micro, tmp_path):

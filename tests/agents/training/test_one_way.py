@@ -4,14 +4,14 @@ import json
 import random
 
 import pytest
-from stored_samples import store_config
+from stored_samples import check_resumable, store_config
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.commands.train_options import choose_settings, explain_unknown_word
 from pz_agents.settings import resolve
 from pz_agents.settings.rules import policy
-from pz_agents.training.resuming import check_resumable, keep_stored_values
+from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import settings_of, write_settings
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
@@ -101,18 +101,8 @@ def test_train_mixes_the_environments_of_a_repeated_option():
     assert "--model takes one value. 'tiny' is used, and not 'mini'" in result.stderr
 
 
-@pytest.mark.parametrize(
-    ("word", "option"),
-    [
-        ("ppo", "algorithm"),
-        (LINE, "env"),
-        ("quick", "preset"),
-        ("a.csv", "data"),
-        ("a.toml", "config"),
-    ],
-)
-def test_a_bare_word_is_answered_with_its_option(word, option):
-    assert explain_unknown_word(word, None, []).endswith(f"--{option} {word}")
+def test_a_bare_word_is_refused_by_name():
+    assert "no argument `ppo`; write its option" in explain_unknown_word("ppo", None, [])
 
 
 def test_help_lists_the_presets():

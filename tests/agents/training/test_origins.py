@@ -65,7 +65,7 @@ def test_why_prints_each_value_with_its_origin():
 )
 def test_every_kind_of_source_is_named(command, line):
     write_inputs()
-    lines = list(explain_settings(build(command), Path("played")))
+    lines = list(explain_settings(build(command)))
     assert any(text.startswith(line) for text in lines), lines
 
 
@@ -81,7 +81,7 @@ def test_a_stored_run_says_its_presets_and_how_it_got_each_value(resumes):
         "preset = exploring (stored run: given)",
         "root.mode = product (stored run: preset exploring)",
         "branching = 3 (stored run: given)",
-        "seed = 0 (stored run: default)",
+        "seed = 0 (stored run)",
         "steps = 900 (given)",
     } <= set(CliRunner().invoke(app, words).stdout.splitlines())
     assert "| presets exploring |" in _start_line(build("--out run"), run)
@@ -90,7 +90,7 @@ def test_a_stored_run_says_its_presets_and_how_it_got_each_value(resumes):
 def test_a_run_without_a_record_of_origins_is_given_none():
     write_inputs()
     Path("played/origins.json").unlink()
-    assert "group_size = 8 (stored run)" in explain_settings(build("--out played"), Path("played"))
+    assert "group_size = 8 (stored run)" in explain_settings(build("--out played"))
 
 
 def test_a_run_without_a_memory_plan_is_sent_to_the_plan_of_costs():

@@ -180,7 +180,7 @@ def test_served_prior_is_frozen():
 
 
 def test_why_gives_reasons(tmp_path):
-    lines = list(explain_settings(build("grpo"), tmp_path))
+    lines = list(explain_settings(build("grpo")))
     assert "learning_rate = 0.0002 (chosen by pz: the model's size)" in lines
     assert "model = mini (chosen by pz: the general bundled model)" in lines
 
