@@ -24,7 +24,7 @@ from pz_agents.unizero.agent import UniZeroAgent
 from pz_agents.unizero.replay_files import read_episodes
 from pz_bench.view.thinking import read_thinking
 from pz_envs.catalog import make_env
-from pz_envs.errors import DataError
+from pz_envs.errors import ConfigError, DataError
 
 GAMES = """
 from gymnasium.wrappers import TimeLimit
@@ -228,14 +228,10 @@ def test_trained_run_shows_its_warm_start(tmp_path, world_model):
         PriorZeroAgent(folder=str(tmp_path))
 
 
-@pytest.mark.slow
-def test_text_run_resumes_with_a_device(tmp_path, caplog):
-    given = SHORT | {"algorithm": "priorzero", "steps": 1, "episodes_per_step": 2}
-    train(build_settings(**given), tmp_path)
-    assert change_settings(build_settings(**given), {"device": "cpu"}).world_model == "text"
-    train(build_settings(**given | {"steps": 2}, device="cpu"), tmp_path)
-    assert len(read_metrics(tmp_path / "metrics.jsonl")) == 2
-    assert "`device` is ignored" in caplog.text
+def test_text_run_refuses_a_device():
+    settings = build_settings(**SHORT | {"algorithm": "priorzero", "steps": 1})
+    with pytest.raises(ConfigError, match=r"`device`.*has no such setting"):
+        change_settings(settings, {"device": "cpu"})
 
 
 def test_start_from_takes_the_heads(games, tmp_path):

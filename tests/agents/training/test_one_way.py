@@ -87,7 +87,7 @@ def test_python_takes_the_default():
 def test_a_run_that_took_no_matching_preset_resumes_as_it_began(tmp_path):
     values = {"env": SUMS, "envs": [BOXES], "model": "mini", "algorithm": "dapo", "steps": 2}
     began = settings_of(values | {"preset": "none"})
-    store_config(tmp_path, began.resolved())
+    store_config(tmp_path, began.resolved() | {"format_version": 13})
     resumed = keep_stored_values(settings_of(values), tmp_path, "auto")
     check_resumable(began.resolved(), resumed, "run")
     assert (resumed.learning_rate, resumed.max_turns) == (1e-6, 10)
