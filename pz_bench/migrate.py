@@ -46,14 +46,6 @@ _R3L = ("r3l", "r3l-trinity-fork", "r3l-trinity-release")
 _PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion", "tools")
 _GRID_TITLE = "Seven methods in six environments"
 
-_PICKLED_FIELDS = """
-    spec id identity status reason command sha256 seconds train_metrics code episodes release
-    gpu_seconds on_training_data trained_tasks evaluated_tasks play warnings weights
-    start_weights row_label column_label folders spending usd superseded misplayed metric given
-    inputs created changes findings other_defaults training_usd agent_changed no_update
-    needs_all_columns current_data training_cpu_seconds included regraded evaluation
-"""
-
 
 def upgrade_cell(
     values: Values,
@@ -235,15 +227,6 @@ def _derive_evaluation(spec: Values) -> Values:
     evaluation = {name: spec[name] for name in names if name in spec}
     evaluation |= {name: spec[f"max_{name}"] for name in limits if f"max_{name}" in spec}
     return evaluation | {"mean": mean}
-
-
-def upgrade_pickled_cell(state: Values | list[Any]) -> Values:
-    """Return the fields of a pickled ``CellResult``. Up to 0.12.0, they were a list."""
-    if isinstance(state, dict):
-        return state
-    values = zip(_PICKLED_FIELDS.split(), state, strict=False)
-    gone = ("misplayed", "changes", "findings")
-    return {name: value for name, value in values if name not in gone}
 
 
 def upgrade_episode(values: Values, format: int) -> Values:

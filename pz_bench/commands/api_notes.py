@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -20,7 +19,6 @@ from pz_bench.runner.job import Job
 from pz_bench.store.spending import read_spending
 
 _OF_AGENTS = (CHANGED, STATE_CHANGED, SHARED, SLOW_AGENT)
-_STATED_LIMIT = re.compile(r"\b(\d{1,6}) (?:moves|turns|steps|guesses|attempts)\b")
 
 
 def uses_api(job: Job) -> bool:
@@ -73,22 +71,8 @@ def list_warnings(runs: Path, jobs: Sequence[Job]) -> list[str]:
     """Return the warnings of the finished cells of API models and of users' agents, each once."""
     warnings: list[str] = []
     for job in jobs:
-        if job.state == "done" and (
-            uses_api(job) or (job.spec.model and ":" in job.spec.algorithm)
-        ):
-            cell = store.read_result(store.cell_folder(runs, job.id))
-            warnings += [*cell.warnings, *_check_stated_limit(cell)]
-        elif job.state == "done":
+        if job.state == "done":
+            shows_all = uses_api(job) or (job.spec.model and ":" in job.spec.algorithm)
             stored = store.read_cell(store.cell_folder(runs, job.id)).warnings
-            warnings += [text for text in stored if text in _OF_AGENTS]
+            warnings += [text for text in stored if shows_all or text in _OF_AGENTS]
     return list(dict.fromkeys(warnings))
-
-
-def _check_stated_limit(cell: store.CellResult) -> Iterator[str]:
-    """Yield a line if the game's instruction promises more turns than ``max_turns`` gives."""
-    stated = _STATED_LIMIT.search(cell.episodes[0].instruction) if cell.episodes else None
-    if stated and int(stated[1]) > cell.spec.max_turns:
-        yield (
-            f"{cell.spec.env} tells the model of {stated[0]}, but max_turns={cell.spec.max_turns} "
-            f"ends an episode sooner. For the game as it is stated: --set max_turns={stated[1]}"
-        )

@@ -235,8 +235,6 @@ def _headline(verdict: Comparison) -> str:
 def _list_notes(compared: ComparedRuns) -> Iterator[str]:
     """Yield what could not be compared, and what limits the rest."""
     runs, names = compared.runs, [item.name for item in compared.settings]
-    if old := [side for side, run in runs.items() if not run.stored.origins]:
-        yield f"{' and '.join(old)}: the settings have no origins. Runs record them since 0.7.0."
     if _list_differing(compared, _TASKS):
         yield "The runs were trained on different tasks, so their curves are not comparable."
     elif conditions := _list_differing(compared, _CONDITIONS):

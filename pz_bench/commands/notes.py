@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import shutil
@@ -11,11 +10,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from pz_agents.settings.games import find_start
-from pz_agents.settings.presets import read_table
 from pz_agents.settings.report import list_remarks
 from pz_bench import store
-from pz_bench.cell import CellSpec, training_settings
+from pz_bench.cell import training_settings
 from pz_bench.cell.programs import command_of
 from pz_bench.cell.revisions import GRADING
 from pz_bench.commands.options import RUNS
@@ -28,7 +25,6 @@ from pz_bench.matrix.expansion import (
 from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
-from pz_bench.runner.downloads import list_models
 from pz_bench.scores import portable
 from pz_bench.store.own_files import describe_splits
 from pz_envs._editions import Edition, describe, find_played_edition
@@ -105,8 +101,6 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     )
     yield from dict.fromkeys(stand_ins)
     yield from describe_splits([job.spec for job in jobs])
-    pending = (job.spec for job in jobs if job.state == "owed")
-    yield from dict.fromkeys(filter(None, map(_advise_easy_tasks, pending)))
     remarks: dict[str, str] = {}
     for job in jobs:
         if job.state == "owed" and job.spec.trains:
@@ -120,20 +114,6 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     for cause, (first, *others) in titles.items():
         more = f" and {len(others)} more" if others else ""
         yield f"to be measured again: {first}{more}: {cause}"
-
-
-def _advise_easy_tasks(spec: CellSpec) -> str:
-    """Return a line if a cell leaves a bundled model with harder tasks than it was made for."""
-    easy = read_table("games")["easy_tasks"].get(spec.env)
-    if not easy or easy.keys() & spec.env_kwargs.keys():
-        return ""
-    start = find_start([(spec.env, {**spec.env_kwargs, **easy})])
-    if not start.match or start.model not in list_models(spec):
-        return ""
-    return (
-        f"{start.model} knows only easy tasks of {short_name(spec.env)}, and may score 0 on these. "
-        f"Give its row `env_kwargs: {json.dumps(easy)}`"
-    )
 
 
 def list_reused_programs(jobs: Sequence[Job]) -> Iterator[str]:

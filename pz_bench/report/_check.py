@@ -17,19 +17,6 @@ _MOVED_PIXELS = 1e-4
 _ROUNDING = 2e-6
 _MOST_EXAMPLES = 3
 _INDENT = "\n  "
-_WORDS = {
-    "value": "score",
-    "mean": "macro mean",
-    "low": "end of the interval",
-    "high": "end of the interval",
-    "score": "mean of points",
-    "best": "best score in 100 steps",
-    "difference": "paired difference",
-    "p_holm": "corrected p",
-    "improvement": "chance of a better run",
-    "detectable": "detectable difference",
-    "instances": "number of shared instances",
-}
 
 
 def read_written(path: Path) -> dict[str, Any] | None:
@@ -64,7 +51,7 @@ def file_differences(
     changes = []
     if written is not None:
         try:
-            changes = number_differences(written, json.loads(contents[path.name]))
+            changes = number_differences(written, json.loads(contents[path.name]))[:_MOST_EXAMPLES]
         except (KeyError, TypeError, AttributeError):
             written = None  # no leaderboard; comparing the bytes names the file
     if written is not None and written.get(FORMAT_KEY) != FORMAT_VERSION:
@@ -81,29 +68,18 @@ def file_differences(
 
 
 def number_differences(written: Mapping[str, Any], current: Mapping[str, Any]) -> list[str]:
-    """Return a sentence for each kind of number that differs between two leaderboards' JSON.
+    """Return a line for each number that differs between two leaderboards' JSON.
 
     Ranks, means, scores and comparisons are compared. Text, and keys that one lacks, are not.
     """
     old, new = dict(_numbers(written)), dict(_numbers(current))
-    changed: dict[str, dict[str, str]] = {}
-    for (place, key), before in old.items():
-        after = new.get((place, key), before)
-        if not _is_close(before, after):
-            example = f"{place}: {_text(before)}, now {_text(after)}"
-            changed.setdefault(_WORDS.get(key, key.replace("_", " ")), {})[place] = example
-    sentences = [
-        f"The {word} differs in {_count(list(places.values())[:1], len(places))}"
-        for word, places in changed.items()
+    changes = [
+        f"{place}: {key} was {before}, and is {after}"
+        for (place, key), before in old.items()
+        if not _is_close(before, after := new.get((place, key), before))
     ]
     old_places, new_places = ({place for place, _ in numbers} for numbers in (old, new))
-    for places, words in (
-        (old_places - new_places, "The store no longer gives, or now names differently,"),
-        (new_places - old_places, "The written table lacks"),
-    ):
-        if places:
-            sentences.append(f"{words} {_count(sorted(places)[:_MOST_EXAMPLES], len(places))}")
-    return sentences
+    return changes + [f"{place}: in only one of them" for place in sorted(old_places ^ new_places)]
 
 
 def _numbers(board: Mapping[str, Any]) -> Iterator[tuple[tuple[str, str], float | None]]:
@@ -123,16 +99,6 @@ def _is_close(before: float | None, after: float | None) -> bool:
     if before is None or after is None:
         return before is after
     return math.isclose(before, after, abs_tol=_ROUNDING)
-
-
-def _text(value: float | None) -> str:
-    return "none" if value is None else f"{value:g}"
-
-
-def _count(examples: list[str], total: int) -> str:
-    if total == 1:
-        return f"1 entry ({examples[0]})."
-    return f"{total} entries ({'; '.join(examples)}{'; …' if total > len(examples) else ''})."
 
 
 def _is_same(path: Path, content: bytes) -> bool:

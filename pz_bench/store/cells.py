@@ -20,7 +20,7 @@ from pz_agents.rollout.evaluation import Evaluation
 from pz_bench.cell import CellSpec, cell_id, code_version
 from pz_bench.cell.given import list_given, list_inputs
 from pz_bench.cell.revisions import list_outdated
-from pz_bench.migrate import upgrade_cell, upgrade_pickled_cell
+from pz_bench.migrate import upgrade_cell
 from pz_bench.store.episodes import (
     EpisodeRecord,
     read_episodes,
@@ -165,19 +165,6 @@ class CellResult:
     def data(self) -> Mapping[str, str]:
         """Hashes of the files that were played, by name; empty where tasks are generated."""
         return dict(self.current_data or self.identity.get("data", {}))
-
-
-def _get_state(cell: CellResult) -> dict[str, Any]:
-    return {item.name: getattr(cell, item.name) for item in fields(cell)}
-
-
-def _set_state(cell: CellResult, state: dict[str, Any] | list[Any]) -> None:
-    CellResult.__init__(cell, **upgrade_pickled_cell(state))
-
-
-# Early versions of Python 3.11 replace these methods if the class body defines them.
-CellResult.__getstate__ = _get_state  # type: ignore[method-assign, assignment]
-CellResult.__setstate__ = _set_state  # type: ignore[attr-defined]
 
 
 def _state_name(state: str) -> str:

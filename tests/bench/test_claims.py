@@ -68,7 +68,6 @@ def test_a_claim_is_tested_by_the_final_score_and_by_the_mean_over_the_curve(cel
     assert "| gigpo is above grpo | Countdown | +50.0 " in page
     assert "| **holds** | +13.9 (1) | larger than published |" in page
     assert "(1) A paper." in page
-    assert "by the final scores: holds 1, does not hold 0, cannot tell 0." in page
 
 
 def test_a_claim_that_cannot_be_tested_stays_in_the_table_with_the_reason(cells):

@@ -122,7 +122,6 @@ def test_runs_of_all_releases_and_methods_can_be_compared(tmp_path, compare):
         data = compare(*pair, "--json")
         assert data["settings"]
         assert data["curves"]
-        assert "A and B: the settings have no origins" in data["notes"][0]
     old = tmp_path / "format-6/exploring"
     assert compare(old, old / "policy", "--json")["verdicts"][0]["tasks"] == 11
 

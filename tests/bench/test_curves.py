@@ -20,7 +20,6 @@ from pz_bench.report.content.curves import (
     running_curve,
 )
 from pz_bench.report.plots import canvas, curves
-from pz_bench.report.plots.curves import sheet_panels, trained_environments
 from pz_bench.report.prose import protocol
 from pz_bench.report.prose.lists import shorten_lists
 from pz_envs.errors import DataError
@@ -32,8 +31,9 @@ def row_of(board, label):
     return next(row for row in board.rows if row.label == label)
 
 
-def training_panels(board):
-    return sheet_panels(board, trained_environments(board))
+def drawing(board, plot="training"):
+    name = f"suite-{plot}.svg"
+    return plots.files(board, name.__eq__)[name].decode()
 
 
 def many(make_cell, rows):
@@ -66,8 +66,8 @@ def test_profiles_are_provisional_with_fewer_than_five_seeds(make_cell):
     row = row_of(enough, "random")
     assert dict(zip(enough.thresholds, row.profile, strict=True))[0.38] == 1.0
     assert dict(zip(enough.thresholds, row.profile, strict=True))[0.4] == 0.0
-    assert "provisional" in plots.profile_panel(few).alt
-    assert "provisional" not in plots.profile_panel(enough).alt
+    assert "provisional" in drawing(few, "profiles")
+    assert "provisional" not in drawing(enough, "profiles")
 
 
 def training(folder, rewards):
@@ -98,7 +98,6 @@ def test_learning_curves_are_means_over_seeds_by_steps_tokens_and_hours(make_cel
     (curve,) = board.curves
     assert (curve.measure, curve.seeds, curve.values) == ("success", 2, (0.0, 0.25))
     assert (curve.steps, curve.tokens, curve.hours) == ((1, 2), (10, 20), (0.01, 0.02))
-    assert len(training_panels(board)) == 1
     assert (curve.low, curve.high) == ((0.0, 0.0), (0.0, 0.5))
     assert "suite-training.svg" in plots.files(board)
     assert plots.files(board) == plots.files(report.build(made[::-1], "suite", training=steps))
@@ -111,7 +110,7 @@ def test_a_curve_is_of_training_episodes_and_its_percent_go_to_100(make_cell):
     steps[1]["eval_success"] = 0.5
     board = report.build([cell], "suite", training={cell.id: steps})
     assert (board.curves[0].evaluations, board.curves[0].start) == (((2, 0.5),), 0.1)
-    svg = training_panels(board)[0].svg
+    svg = drawing(board)
     assert all(text in svg for text in ("(turn limit 1)", "tiny at the start", ">100<"))
 
 
@@ -129,7 +128,7 @@ def test_methods_share_an_axis_of_episodes(make_cell):
     board = report.build(made, "suite", training=steps)
     episodes = {curve.row: curve.episodes for curve in board.curves}
     assert episodes == {"grpo": (12, 32), "dapo": (20, 50), "unizero": (7, 19)}
-    assert "training episodes" in training_panels(board)[0].svg
+    assert "training episodes" in drawing(board)
 
 
 @pytest.mark.parametrize(("temperature", "turns", "start"), [(0, 9, 0.5), (0, 3, 0), (1, 9, None)])
@@ -180,9 +179,9 @@ def test_the_experts_success_is_not_drawn_as_the_models(make_cell):
     steps = [{"step": n, "success": 1.0, "loss": math.log(4 / n)} for n in (1, 2)]
     board = report.build([sft], "suite", training={sft.id: steps})
     assert [(c.measure, c.values) for c in board.curves] == [("imitation", (0.25, 0.5))]
-    assert "expert's token" in training_panels(board)[0].alt
+    assert "expert's token" in drawing(board)
     both = report.build([sft, grpo], "suite", training={sft.id: steps, grpo.id: steps})
-    assert "sft" not in training_panels(both)[0].alt
+    assert "sft" not in drawing(both)
 
 
 def test_the_table_of_algorithms_says_which_curves_are_of_imitation(make_cell, monkeypatch):

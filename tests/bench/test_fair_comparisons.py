@@ -50,7 +50,7 @@ def test_a_gain_over_a_start_that_played_differently_is_not_credited(cell, name,
     assert not board.comparisons
     assert f"give zeroshot · mini `agent_kwargs: {{{name}: {value}}}`" in printed(board)
     for text in (printed(board), report.to_html_table(board), to_latex(board)):
-        assert text.count("No gain is credited to training") == 1
+        assert text.count("no gain is credited to training") == 1
         assert "helped" not in text
 
 
@@ -58,7 +58,7 @@ def test_the_start_that_played_alike_is_the_one_compared(cell):
     starts = [cell("zeroshot", 0, "free"), cell("zeroshot", 30, "start", choose=True)]
     board = report.build([cell("grpo", 30, "mine", choose=True), *starts], "s")
     assert pairs(board, "trained") == {("mine [choose]", "start [choose]")}
-    assert "No gain" not in printed(board)
+    assert "no gain" not in printed(board)
     assert "mine {[}choose{]} &" in to_latex(board)
 
 
@@ -69,11 +69,12 @@ def test_a_reply_limit_that_cut_nothing_is_no_difference(cell):
 
 def test_an_own_algorithm_is_compared_with_every_built_in_learner(cell):
     cells = [cell(OWN, 38, "mine"), cell("grpo", 20), cell("zeroshot", 0)]
-    assert "+45.0 points [+28.9, +61.1] over grpo" in printed(report.build(cells, "s"))
+    assert "leads grpo on NumberLine by +45.0 points [+28.9, +61.1]" in printed(
+        report.build(cells, "s")
+    )
     board = report.build([*cells, cell("dapo", 38), cell("grpo-shuffled", 0)], "s")
     assert pairs(board, "own") == {("mine", "grpo · mini"), ("mine", "dapo · mini")}
     assert "mine against grpo · mini +45.0 points" in printed(board)
-    assert "mine is clearly ahead of a built-in learner in 1 of 2" in printed(board)
 
 
 @pytest.mark.parametrize("name", ["mine", "./short.py:SHORT", "short.py:SHORT", OWN])

@@ -123,12 +123,12 @@ def test_a_table_says_how_its_rows_were_played(cell):
     assert said in protocol.paragraph(board)
 
 
-def test_trained_tasks_are_counted_and_a_count_of_none_removes_the_mark(cell):
+def test_trained_tasks_are_marked_and_a_count_of_none_removes_the_mark(cell):
     def board(trained):
         known = {"trained_tasks": trained, "evaluated_tasks": 19}
         return report.build([cell("grpo", 20, "pz/Zork1-v0", known)], "s")
 
-    assert "Zork1: 13 of 19 tasks were trained on." in notes(board(13))
+    assert "seen in training" in report.to_markdown(board(13))
     assert "seen in training" not in report.to_markdown(board(0))
 
 
@@ -145,21 +145,13 @@ def test_controls_are_not_counted_as_learners(cell):
     assert [row.name for row in board.rows if row.rank] == ["grpo", "zeroshot"]
 
 
-def test_a_learner_below_random_is_said_also_where_another_is_above(cell):
+def test_the_page_says_where_no_learner_is_ahead_of_random(cell):
     wins = {"zeroshot": 5, "grpo": 8, "raft": 27, "random": 26}
     said = " ".join(findings.findings(report.build([cell(*item) for item in wins.items()], "s")))
-    assert "in 0 of 2 comparisons" in said
     assert "No trained model is clearly ahead of random play on Countdown" in said
-    assert "Below random play: grpo on Countdown." in said
 
 
-def test_below_random_needs_a_clear_difference(cell):
-    board = report.build([cell("grpo", 25), cell("random", 26)], "s")
-    assert board.against_random[0].difference < 0
-    assert "Below random" not in " ".join(findings.findings(board))
-
-
-def test_a_warning_has_its_own_row_seed_and_numbers_and_stays_out_of_latex(cell):
+def test_a_kind_of_warning_stands_once_and_stays_out_of_latex(cell):
     made = [
         cell(name, 20, seed=seed, known={"warnings": (f"{seed + steps} steps had no group",)})
         for name, steps in (("grpo", 8), ("raft", 3))
@@ -167,14 +159,10 @@ def test_a_warning_has_its_own_row_seed_and_numbers_and_stays_out_of_latex(cell)
     ]
     board = report.build(made, "s")
     assert footnotes.warnings(board) == [
-        f"{name} on Countdown, seed 0: {steps} steps had no group (1 more with other numbers in "
-        "s.json)."
-        for name, steps in (("grpo", 8), ("raft", 3))
+        "grpo and raft on Countdown, for example: 8 steps had no group."
     ]
-    assert (
-        "grpo and raft on Countdown, for example: 8" in footnotes.warnings(board, by_seed=False)[0]
-    )
-    assert not re.search("had no group|add 1 seed", report.to_latex(board))
+    assert len(board.warnings) == 4
+    assert "had no group" not in report.to_latex(board)
 
 
 def test_markdown_leaves_out_advice(cell):
@@ -191,17 +179,8 @@ def test_the_same_weights_and_no_update_are_called_so(cell):
         [trained("grpo", "a"), trained("dapo", "a"), trained("raft", "start")], "s"
     )
     assert "The same weights: dapo and grpo on Countdown." in notes(board)
-    assert "raft on Countdown, seed 0: no update" in notes(board)
+    assert "raft on Countdown: no update" in notes(board)
     assert [row[2].note for row in headline(board).rows] == ["", "", "no update"]
-
-
-def test_a_stopped_expert_and_a_training_without_reward_are_explained(cell):
-    expert, learner = cell("expert", 39), cell("grpo", 0)
-    stopped = replace(expert.episodes[-1], truncated="turns")
-    made = [replace(expert, episodes=(*expert.episodes[:-1], stopped)), learner]
-    said = notes(report.build(made, "s", training={learner.id: [{"step": 1, "success": 0.0}]}))
-    assert "The turn limit stops the expert on Countdown (2.5 % of its episodes)." in said
-    assert "No training episode scored: grpo on Countdown." in said
 
 
 @pytest.mark.parametrize(
@@ -222,7 +201,8 @@ def test_a_stopped_expert_and_a_training_without_reward_are_explained(cell):
 )
 def test_users_text_reads_as_it_was_written_in_both_kinds_of_markdown(cell, render, odd):
     failed = {"row_label": odd, "status": "not_run", "episodes": (), "command": odd}
-    made = [cell("grpo", 20, known={"row_label": odd}), cell("grpo", 0, LINE, failed)]
+    made = [cell("grpo", 30, known={"row_label": odd}), cell("grpo", 0, LINE, failed)]
+    made.append(cell("raft", 29))
     page = render(report.to_markdown(report.build(made, "s", odd)).partition("<details>")[0])
     assert not re.search(r"<(?!/|(h1|p|table|thead|tbody|tr|th|td|br|sub|ul|li|code)\b)|<h1 ", page)
     for tag in ("h1", "td", "p"):

@@ -12,7 +12,6 @@ from pz_bench.cell import CellSpec, Tasks
 from pz_bench.layout import TableLayout
 from pz_bench.report.content import game_tables
 from pz_bench.report.content.headline import headline
-from pz_bench.report.plots.curves import sheet_panels, trained_environments
 from pz_bench.report.prose import findings
 from pz_envs import catalog
 
@@ -156,7 +155,7 @@ def test_curves_show_evaluations_by_environment_steps_and_end_with_the_tables_sc
     assert curve.env_steps == (200, 300, 400, 420)
     assert (curve.low, curve.high) == ((50, 100, 200, 200), (80, 180, 280, 300))
     assert curve.values[-1] == board.rows[0].scores[0].score == 250
-    assert "environment steps" in sheet_panels(board, trained_environments(board))[0].svg
+    assert ">environment steps<" in report.to_html(board)
 
 
 def test_published_scores_stand_only_beside_games_with_a_fixed_seed(play, board):
@@ -172,7 +171,7 @@ def test_published_scores_stand_only_beside_games_with_a_fixed_seed(play, board)
 def test_lead_with_one_seed_in_one_game_is_not_called_a_tie(play):
     cells = play("unizero", FRONTIER, {ZORK: (280,)}) + play("graph", {}, {ZORK: (60,)})
     assert findings.findings(report.build(cells, "s"))[0] == (
-        "frontier has 280.0 game points on Zork1, more than graph; one seed gives no test."
+        "frontier has more than graph on Zork1; one seed gives no test."
     )
 
 
@@ -180,9 +179,7 @@ def test_the_page_says_what_the_network_adds_and_where_the_lists_come_from(play)
     cells = play("unizero", FRONTIER, {ZORK: (40, 45, 50)}, admissible_mode="survey")
     cells += play("graph", {}, {ZORK: (35, 45, 50)}, admissible_mode="survey")
     board = report.build(cells, "s")
-    assert findings.findings(board) == [
-        "frontier has 45.0 game points on Zork1, not clearly more than graph."
-    ]
+    assert findings.findings(board) == ["frontier is not clearly ahead of graph on Zork1."]
     assert [mean.kind for mean in board.mean_comparisons] == ["network"]
     assert "The lists of commands draw on each game's walkthrough." in report.to_markdown(board)
 

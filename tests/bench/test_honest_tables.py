@@ -1,6 +1,7 @@
 """What a table may claim: any reward, gains over the best baseline, one code, and its layout."""
 
 import random
+import re
 from dataclasses import replace
 
 import pytest
@@ -63,7 +64,9 @@ def test_rows_are_ranked_by_return_where_the_score_hides_it(paid, first, second,
     board = report.build(cells, "s", answer="{a.py:Good @ Casino}")
     assert texts(headline(board)) == [["1", "Good", shown[0]], ["2", "Bad", shown[1]]]
     assert board.answer == shown[0]
-    assert f"a return of {shown[0]}" in findings.findings(board)[0]
+    assert re.fullmatch(
+        r"Good leads Bad on Casino by \+[\d.]+( \[.*\])?\.", *findings.findings(board)
+    )
 
 
 def test_a_failed_episode_counts_as_the_lowest_return(paid):
@@ -122,7 +125,7 @@ def test_a_gain_over_the_start_alone_is_no_finding(play):
     cells = [*play("grpo", 30), *play("zeroshot", 6), *play("random", 31)]
     board = report.build(cells, "s", answer="{grpo > baselines @ NumberLine}")
     assert "random" in board.answer_problem
-    assert any("not clearly different from random" in text for text in findings.findings(board))
+    assert "No trained model is clearly ahead of random play" in findings.findings(board)[-1]
 
 
 @pytest.mark.parametrize(("code", "is_marked"), [("new", False), ("old", True)])
@@ -136,7 +139,6 @@ def test_a_claim_on_rows_of_different_code_is_marked(play, code, is_marked):
     board = report.build(cells, "s", answer=answer, claims=[Claim(row="grpo", against="zeroshot")])
     assert board.answer.count(" (other code)") == is_marked
     assert board.replications[0].final.same_code != is_marked
-    assert ("Other code" in footnotes.legend(board, board.columns)) == is_marked
     assert any("0.3.0, 0.4.0" in text for text in footnotes.warnings(board)) == is_marked
 
 
@@ -162,7 +164,6 @@ def test_a_planner_shows_how_often_it_searched(play):
     board = report.build([*searching(LINE, 0.84), *searching(POINTS, 0.0), *play("grpo", 9)], "s")
     notes = {cell.note for row in headline(board).rows for cell in row}
     assert notes == {"", "84 % searched", "no search"}
-    assert "No search: the trained agent" in footnotes.legend(board, board.columns)
     assert "mini" not in headline(board).headers[1].text  # the planner has no model
 
 

@@ -164,7 +164,7 @@ def test_a_page_that_the_store_can_make_need_not_be_there(written, tmp_path):
     ("value", "words"),
     [
         (0.25, "All its numbers are the same."),
-        (0.5, "The score differs in 1 entry (a.py:A on pz/Countdown-v0: 0.5, now 0.25)."),
+        (0.5, "a.py:A on pz/Countdown-v0: value was 0.5, and is 0.25"),
     ],
 )
 def test_the_check_says_how_an_earlier_release_s_table_differs(written, tmp_path, value, words):

@@ -25,7 +25,7 @@ def test_a_narrow_terminal_still_shows_every_score(make_cell, width):
     text = console.export_text()
     assert max(len(line) for line in text.splitlines()) <= width
     assert {"Detective", "Pentari", "Zork1", "Zork2", "Zork3"} <= set(text.split())
-    table = text.rpartition("tie for")[0]
+    table = text
     assert len(re.findall(r"15\.0\b", table)) == 3 * (5 + 1)
     assert ("15.0 [" in table) != ("the page has the" in " ".join(table.split()))
 

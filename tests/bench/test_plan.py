@@ -183,20 +183,3 @@ def test_cpu_plan_has_labels(tmp_path, capsys):
     for text in ("numbers=3\n", "numbers=4\n", "solver: expert", "no time yet for 3 cells"):
         assert text in printed
     assert "hours" not in printed
-
-
-@pytest.mark.parametrize(
-    ("given", "lines"),
-    [
-        ({}, 1),
-        ({"environments": ["pz/Math-v0"], "models": ["mini-math"]}, 1),
-        ({"algorithms": ["priorzero"], "train": {"preset": "recommended"}}, 1),
-        ({"env_kwargs": {"max_number": 20}}, 0),
-        ({"models": ["tiny"]}, 0),
-    ],
-)
-def test_plan_names_a_specialists_easy_tasks(tmp_path, capsys, given, lines):
-    plan_rows(tmp_path, {"algorithms": ["zeroshot"], "models": ["mini-countdown"]} | given)
-    warnings = capsys.readouterr().err
-    assert warnings.count("Give its row `env_kwargs: {") == lines
-    assert "world_model=latent:" not in warnings

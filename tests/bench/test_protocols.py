@@ -192,7 +192,7 @@ def test_an_own_protocol_is_stopped_and_resumed_without_paying_twice(run):
         page = Path(f"leaderboards/own.{kind}").read_text()
         assert "Other dice." in page
         assert "listed in the prompt" in page
-        assert "1.00: place 2 of 2, below theirs (40.0)" in page
+        assert "1.00: place 2 of 2." in page
     assert "for $1.00: place 2 of 2" in said
     *_, overall = csv.DictReader(Path("leaderboards/own.csv").read_text().splitlines())
     stated = [overall[key] for key in ("column", "rank", "value", "usd")]

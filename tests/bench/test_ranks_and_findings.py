@@ -63,19 +63,18 @@ def test_only_complete_row_is_not_ranked_first(ragged):
     assert "No rank: the row lacks a column." in report.to_markdown(ragged)
 
 
-def test_page_opens_with_training_and_seeds_to_add(ragged):
-    training, against_random, seeds = findings.opening(ragged)
-    assert "in 1 of 2 comparisons" in training
+def test_page_opens_with_what_the_ranks_do_not_show(ragged):
+    (against_random,) = findings.opening(ragged)
     assert against_random == "No trained model is clearly ahead of random play on Zork1."
-    assert seeds == "This holds for these trained models only: add 2 seeds to compare algorithms."
     page = report.to_markdown(ragged)
-    assert page.index(training) < page.index("| priorzero") < page.index("<details>")
+    assert page.index(against_random) < page.index("| priorzero") < page.index("<details>")
+    assert "this holds for these trained models only" in page.partition("<details>")[0]
 
 
 def test_such_a_table_fits_a_terminal_of_80_columns_in_one_piece(ragged):
     console = Console(width=80, file=io.StringIO(), record=True)
     console.print(report.render_terminal(ragged))
-    table = console.export_text().partition("The trained models")[0]
+    table = console.export_text().partition("No trained model")[0]
     assert table.count("priorzero") == table.count("Sokoban") == 1
 
 
@@ -99,7 +98,7 @@ def test_ranked_rows_keep_their_mean_beside_a_lacking_row(cells_of):
     wins = {"a.py:A": {LINE: 9, MATH: 19}, "b.py:B": {LINE: 9, MATH: 1}, "c.py:C": {LINE: 20}}
     board = report.build(cells_of(wins), "s")
     assert len(board.shared) == 2
-    assert findings.opening(board)[0].startswith("Among ranked rows, A leads with 70")
+    assert findings.opening(board)[0].startswith("Among ranked rows, A leads B on ")
 
 
 def test_returns_are_in_no_percentage(make_cell):
@@ -110,9 +109,7 @@ def test_returns_are_in_no_percentage(make_cell):
     cells = [toll("a.py:Idle", 0.0), toll("b.py:Knock", -0.05)]
     cells += [make_cell(cell.spec.algorithm, MATH, [0] * 20) for cell in cells]
     board = report.build(cells, "s")
-    lead = findings.opening(board)[0]
-    assert "a return of 0.0000 on NumberLine" in lead
-    assert "0.0 % on Math" in lead
+    assert findings.opening(board) == ["Idle leads Knock on NumberLine and Math."]
     assert "50.0" not in report.to_markdown(board) + report.to_html(board, {})
 
 
@@ -121,8 +118,7 @@ def test_rows_that_cannot_be_told_apart_share_a_rank_and_a_control_has_none(cell
     board = report.build(cells_of({k: {LINE: n} for k, n in wins.items()}), "s", controls=["D"])
     assert [row[0].text for row in headline(board).rows] == ["1 (tie)", "1 (tie)", "2", "control"]
     assert findings.findings(board) == [
-        "A has 85.0 % on NumberLine, not clearly more than B (too few episodes; about 140 would "
-        "show a gap of 20 %), but no more than D."
+        "A is not clearly ahead of B on NumberLine, and scores no more than D."
     ]
 
 
@@ -160,7 +156,7 @@ def test_an_unfinished_best_row_stands_first_without_a_rank(cells_of, make_cell)
     unfinished = make_cell("z.py:Z", LINE, [1, 1], status="partial", episodes=20)
     board = report.build([*cells_of({"a.py:A": {LINE: 9}, "b.py:B": {LINE: 3}}), unfinished], "s")
     assert ranks(board) == [("z.py:Z", None), ("a.py:A", 1), ("b.py:B", 2)]
-    assert findings.findings(board)[-1] == "Of 3 planned scores: 1 not ranked."
+    assert "Not ranked: Z on NumberLine: 2 of 20 episodes." in report.to_markdown(board)
 
 
 def test_not_run_differs_from_not_in_the_matrix(cells_of, make_cell):
@@ -198,19 +194,6 @@ def test_a_wide_table_has_a_line_for_each_environment_also_in_80_columns(make_ce
     text = console.export_text()
     assert (text.count("───\n"), text.count("not run  ")) == (1, 1)
     assert len(text.rpartition("\ntraining ")[2].strip().splitlines()) <= 7
-
-
-def test_small_table_says_how_many_episodes_would_do(make_cell):
-    def build(episodes):
-        wins = {"a.py:A": [1] * 5, "b.py:B": [1, 0, 0, 0, 1], "random": [0, 1, 1, 0, 0]}
-        cells = [make_cell(name, LINE, won * (episodes // 5)) for name, won in wins.items()]
-        return report.build(cells, "s")
-
-    shortage = "too few episodes; about 20 would show a gap of 60 %"
-    assert [shortage in sentence for sentence in findings.findings(build(5))] == [True, True]
-    assert f"Tie: {shortage}." in report.to_markdown(build(5))
-    assert findings.findings(build(20))[0].startswith("A leads")
-    assert "too few" not in report.to_markdown(build(20))
 
 
 @pytest.mark.parametrize(("status", "rank"), [("partial", None), ("not_run", 1)])

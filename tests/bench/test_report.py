@@ -333,7 +333,7 @@ def test_complete_rows_have_aggregates_over_the_whole_suite(played, make_cell):
     assert re.search("Over the whole suite.*provisional", report.to_html(board), re.DOTALL)
 
 
-def test_improvement_by_retries_stands_beside_success_steps_and_attempts(make_cell):
+def test_improvement_by_retries_stands_in_the_table_of_its_environment(make_cell):
     made = []
     for env, most in ((COUNTDOWN, 1), (DETECTIVE, 360)):
         plain = make_cell("opmd", env, [0, 1], model="tiny", most=most, train={"steps": 9})
@@ -341,15 +341,9 @@ def test_improvement_by_retries_stands_beside_success_steps_and_attempts(make_ce
         metrics = {"steps": 9, "improve": 0.25, "improve_per_base": 0.125}
         made += [plain, replace(retried, train_metrics=metrics)]
     board = report.build(made, "small")
-    table = tables.retries(board)
-    assert [head.text for head in table.headers[2:]] == ["Success", "Steps", "Attempts", "Improve"]
-    texts = {(row[0].text, row[1].text): [cell.text for cell in row[2:]] for row in table.rows}
-    assert texts["Countdown", "r3l · tiny"] == ["50.0", "–", "4", "25.0 (12.5)"]
-    assert texts["Detective", "r3l · tiny"][1:] == ["4", "–", "25.0 (12.5)"]
-    assert texts["Detective", "opmd · tiny"][-1] == "–"
-    assert "25.0 (12.5)" in report.to_html(board)
+    assert report.to_html(board).count("25.0 (12.5)") == 2
     without = report.build(made[::2], "small")
-    assert not tables.retries(without).rows
+    assert "Improve" not in report.to_html(without)
 
 
 def test_p_values_are_corrected_over_the_comparisons_of_a_kind(make_cell):
@@ -531,8 +525,7 @@ def test_the_page_has_both_colour_schemes_a_phone_s_width_and_the_plots(board):
     text = report.to_html(board)
     assert "prefers-color-scheme: dark" in text
     assert 'name="viewport"' in text
-    costs = [plots.cost_panel(board, each) for each in board.environments]
-    assert Page(text).counts["svg"] == sum(panel is not None for panel in costs) == 1
+    assert Page(text).counts["svg"] == 1  # of the costs; the page draws its own bars
     assert "currentColor" in text
 
 
@@ -583,9 +576,9 @@ def test_the_terminal_shows_the_table_the_comparisons_and_what_was_not_run(board
     assert "A small suite" in text
     assert re.search(r"1\s+grpo\s+75\.0 \[\d", text)
     assert "Countdown: grpo · tiny against zeroshot · tiny +50.0 points" in text
-    assert "Not run: Zork1 (expert, random)" in text
+    assert "Not run: expert and random on Zork1" in text
     assert "pz-envs data get zork_mit" in text
-    assert "Not ranked: Detective (zeroshot · tiny): seed 1: 1 of 2 episodes" in text
+    assert "Not ranked: zeroshot on Detective: seed 1: 1 of 2 episodes" in text
 
 
 def test_many_environments_turn_the_terminal_s_table(make_cell):

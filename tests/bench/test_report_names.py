@@ -195,4 +195,4 @@ def test_an_environment_that_no_run_has_chosen_is_a_column_and_changes_no_number
     assert board.rows[0].macro == report.build(made, "s").rows[0].macro
     for text in (terminal(board), report.to_markdown(board), report.to_html(board)):
         assert "Zork1" in text
-        assert "Of 3 planned scores: 1 not run." in text
+        assert "not run" in text

@@ -24,7 +24,6 @@ from tests.support import passwords
 from tests.support.unreliable_server import HARMFUL, HARMLESS, UnreliableServer
 
 PLAYERS = ("agent", "protocol", "program", "judge")
-DOUBT = "may not measure the model"
 TRANSCRIPT = "{{ opening }}\n{% for past in history[1:] %}{{ past.observation }}\n{% endfor %}"
 PROMPT = {"conversation": False, "user": TRANSCRIPT + "{{ observation }}", "stop": ["\n"]}
 
@@ -91,9 +90,10 @@ def test_a_perfect_model_scores_100_or_its_row_says_why_not(play, player, seed):
         }
     if score.value not in (1, None):
         assert faults & set(HARMFUL)
-        assert DOUBT in (page if score.failures else opening(board)[0])
+        assert score.doubts
+        assert (score.reason or score.doubts[0]) in page
     else:
-        assert DOUBT not in page
+        assert not score.doubts
 
 
 @pytest.mark.sweep_all_but("agent", "judge")
@@ -102,8 +102,7 @@ def test_a_server_that_cuts_prompts_is_named_with_its_context_beside_the_score(p
     cell, board = play(player, {"cut_prompt"})
     packed = replace(cell, episodes=tuple(map(store.without_transcript, cell.episodes)))
     for shown in (board, build(packed, is_protocol=player == "protocol")):
-        assert "context of 500 tokens in 4 of 4 episodes" in opening(shown)[0]
-        assert DOUBT in paragraph(shown)
+        assert "context of 500 tokens in 4 of 4 episodes" in report.to_markdown(shown)
     assert "?context=500" in " ".join(cell.warnings)
 
 
@@ -161,10 +160,8 @@ def test_a_row_with_hardly_a_usable_reply_says_so_where_it_is_placed(make_cell, 
     )
     bad = replace(bad, episodes=tuple(replace(e, replies=4, **counts) for e in bad.episodes))
     for board in (build(bad, is_protocol=True), report.build([good, bad], "s")):
-        sentence = opening(board)[0]
-        assert (words in sentence, DOUBT in sentence) == (True, bool(words))
-    twin = replace(good, id="twin", spec=good.spec.model_copy(update={"algorithm": "zeroshot"}))
-    assert ("has rank 2, but" in paragraph(report.build([good, twin, bad], "s"))) == bool(words)
+        top = report.to_markdown(board).partition("<details>")[0]
+        assert (words in top, "of its replies were" in top) == (True, bool(words))
 
 
 @pytest.mark.parametrize(

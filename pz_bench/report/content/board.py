@@ -561,14 +561,13 @@ class Leaderboard:
     display_names: tuple[tuple[str, str], ...] = ()
 
     def select(self, part: Part) -> Leaderboard:
-        """Return the leaderboard of one part alone; its findings name no other row or column."""
+        """Return the leaderboard of one part alone, for its table and its legend."""
         rows = {row.label: row for row in self.rows}
         columns = [
             replace(column, shows_deviation=part.deviation)
             for name in part.columns
             for column in (*(c for c in part.subsets if c.subset_of == name), self.column(name))
         ]
-        places = {(row.label, name) for row in part.rows for name in part.columns}
         ranked = (
             replace(
                 rows[own.label],
@@ -582,13 +581,6 @@ class Leaderboard:
             for own in part.rows
         )
 
-        def within(pairs: tuple[Comparison, ...]) -> tuple[Comparison, ...]:
-            return tuple(
-                pair
-                for pair in pairs
-                if {(pair.row, pair.environment), (pair.against, pair.environment)} <= places
-            )
-
         return replace(
             self,
             title=part.title,
@@ -598,9 +590,6 @@ class Leaderboard:
             rows=tuple(ranked),
             shared=part.shared,
             answer_columns=(),
-            leads=(),
-            comparisons=within(self.comparisons),
-            against_random=within(self.against_random),
             warnings=(),
             parts=(),
             simulation_curves=(),
@@ -625,16 +614,6 @@ class Leaderboard:
     def _has_standing(self) -> bool:
         """Whether the page opens with a published table."""
         return bool(self.standings and self.standings.tables)
-
-    @property
-    def not_run(self) -> tuple[tuple[str, Score], ...]:
-        """(row's label, score) of everything that was planned and not run."""
-        return tuple(
-            (row.label, score)
-            for row in self.rows
-            for score in row.scores
-            if score.status == "not_run"
-        )
 
     @property
     def short_names(self) -> Mapping[str, str]:

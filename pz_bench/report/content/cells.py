@@ -74,9 +74,10 @@ def score_cell(row: Row, column: Environment, *, marks_training: bool = True) ->
         text, title = text.partition(" [")[0] + write_deviation(score.seed_values, column), text
     marks = (
         (f"{NOT_RANKED}: {_shorten(score.reason or '')}", score.status == "unranked"),
+        ("; ".join(score.doubts), score.status == "ranked" and not row.tiny),
         (TRAINED_ON, score.on_training_data and marks_training),
     )
-    note = ", ".join(words for words, applies in marks if applies)
+    note = ", ".join(words for words, applies in marks if words and applies)
     bar = Bar(score.value, score.low, score.high)
     if score.status == "unranked":
         return Cell(f"({text})", score.value, score.reason or "", "unranked", note=note, bar=bar)

@@ -18,6 +18,7 @@ from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard, Line, Row
 from pz_bench.report.content.means import family_weights, finished
 from pz_bench.report.content.names import model_name, preset_of
+from pz_bench.report.content.pairs import compare_in_column
 from pz_bench.scores import Comparison, ComparisonKind
 from pz_bench.scores.comparisons import compare_pairs, pair_up
 from pz_bench.store import CellResult
@@ -66,18 +67,9 @@ def compare_rows(
         both = finished(row).keys() & finished(against).keys()
         shared = []
         for game in (game for game in games if game.name in both):
-            comparison = scores.compare(
-                left[game.name],
-                right[game.name],
-                game.metric,
-                kind=kind,
-                environment=game.name,
-                row=row.label,
-                against=against.label,
-            )
-            if comparison is not None:
+            if comparisons := compare_in_column(kind, row, against, lines, game):
                 shared.append(game)
-                by_game[kind].append(comparison)
+                by_game[kind] += comparisons
         pairs = [pair_up(left[game.name], right[game.name], game.metric) for game in shared]
         if shared:
             mean = compare_pairs([pair for pair in pairs if pair], family_weights(shared))

@@ -53,13 +53,12 @@ _MOST_LINES = 20
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A table of a page, with its heading and note; columns in ``code`` are set as code."""
+    """A table of a page, with its heading and note."""
 
     anchor: str
     title: str
     table: Table
     note: str = ""
-    code: tuple[int, ...] = ()
     column_notes: tuple[str, ...] = ()
 
 

@@ -17,15 +17,6 @@ from pz_bench.report.content.means import finished, is_random
 from pz_bench.scores import Comparison, ComparisonKind
 from pz_bench.scores.decoding import differences_in_play
 
-PLAYED_DIFFERENTLY = "played differently from its starting model"
-
-
-class UnequalStart(Remark):
-    """The remark on trained rows that played differently from their starting model."""
-
-    __slots__ = ()
-
-
 _KINDS: tuple[ComparisonKind, ...] = ("trained", "controls", "anchors", "own")
 
 
@@ -71,7 +62,7 @@ def compare_with_baselines(
             if starts_from(spec, other) and _differences(row, against, lines, column):
                 continue
             if kind := _kind(row, spec, against, other):
-                by_kind[kind] += _compare(kind, row, against, lines, column)
+                by_kind[kind] += compare_in_column(kind, row, against, lines, column)
     return [comparison for alike in by_kind.values() for comparison in scores.correct(alike)]
 
 
@@ -94,7 +85,7 @@ def find_unequal_starts(
                 closest = min(starts, key=lambda label: len(starts[label]))
                 text = _describe(closest, starts[closest])
                 places.setdefault(text, []).append((row.label, column.name))
-    return (UnequalStart(text, tuple(alike)) for text, alike in places.items())
+    return (Remark(text, tuple(alike)) for text, alike in places.items())
 
 
 def _differences(
@@ -111,7 +102,8 @@ def _describe(start: str, differences: Mapping[str, tuple[object, object]]) -> s
     keys = [wanted.pop("max_turns")] if "max_turns" in wanted else []
     keys += [f"agent_kwargs: {{{', '.join(wanted.values())}}}"] if wanted else []
     remedy = " and ".join(f"`{key}`" for key in keys)
-    return f"{PLAYED_DIFFERENTLY} ({what}). To compare them, give {start} {remedy}"
+    cause = f"played differently from its starting model ({what})"
+    return f"{cause}, so no gain is credited to training. To compare them, give {start} {remedy}"
 
 
 def compare_with_random(
@@ -126,7 +118,7 @@ def compare_with_random(
                 [
                     comparison
                     for row in [row for row in competing if row.learns] or competing
-                    for comparison in _compare("random", row, floor, lines, column)
+                    for comparison in compare_in_column("random", row, floor, lines, column)
                 ]
             )
 
@@ -150,7 +142,7 @@ def _kind(row: Row, spec: CellSpec, against: Row, other: CellSpec) -> Comparison
     return "controls" if row.learns and against.control and has_same_start else None
 
 
-def _compare(
+def compare_in_column(
     kind: ComparisonKind, row: Row, against: Row, lines: Mapping[str, Line], column: Environment
 ) -> list[Comparison]:
     """Return the comparison, or none if the two played no instance in common."""

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple, get_args
+from typing import NamedTuple
 
 import numpy as np
 
 from pz_bench import scores, stats
-from pz_bench.claims import Claim, Verdict
+from pz_bench.claims import Claim
 from pz_bench.report.content.board import Environment, Gap, Leaderboard, Line, Replication
 from pz_bench.report.content.curves import Training, means_over_curves
 from pz_bench.report.content.headline import Section
@@ -171,19 +171,6 @@ def _judge(test: _Test, comparison: Comparison) -> Gap:
     return replace(gap, verdict=verdict, size=test.claim._judge_size(low, high))
 
 
-def summary(board: Leaderboard) -> str:
-    """Return how the claims fare by the final scores; empty without claims."""
-    gaps = [test.final for test in board.replications]
-    verdicts = [gap.verdict if gap else "cannot tell" for gap in gaps]
-    if not verdicts:
-        return ""
-    counts = ", ".join(f"{verdict} {verdicts.count(verdict)}" for verdict in get_args(Verdict))
-    sizes = [gap.size for gap in gaps if gap and gap.size]
-    smaller = sizes.count("smaller than published")
-    tail = f"; {smaller} of {len(sizes)} gaps are smaller than published" if smaller else ""
-    return f"Claims, tested {len(verdicts)} times by the final scores: {counts}{tail}."
-
-
 def replication_section(board: Leaderboard) -> Section:
     """Return the replication table; it has no line without claims."""
     sources = list(dict.fromkeys(test.source for test in board.replications if test.source))
@@ -224,7 +211,7 @@ def _note(board: Leaderboard, sources: Sequence[str]) -> str:
     for test in board.replications:
         if test.curve:
             kinds.setdefault(test.curve_of, []).append(f"{test.row} against {test.against}")
-    sentences = [summary(board), _NOTE]
+    sentences = [_NOTE]
     if any(test.published is not None for test in board.replications):
         sentences.append("Published gaps come from other models and protocols.")
     if kinds:

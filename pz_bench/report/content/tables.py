@@ -5,11 +5,10 @@ The columns of an environment's own table are ``pz_bench.scores.COLUMNS``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from pz_bench import scores
-from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard, Row
+from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard
 from pz_bench.report.content.cells import (
     link,
     mean_cell,
@@ -29,14 +28,12 @@ from pz_bench.report.content.headline import (
 )
 from pz_bench.report.content.published import read_sources
 from pz_bench.report.content.replication import replication_section
-from pz_bench.scores import Comparison
 from pz_bench.stats import ENOUGH_SEEDS, Aggregate
 from pz_bench.texttable import (
     ABSENT,
     Cell,
     Header,
     Table,
-    amount,
     label,
     mean_text,
     number,
@@ -45,7 +42,7 @@ from pz_bench.texttable import (
     share,
 )
 
-_UNSELECTED = "It is in the matrix, and no run has chosen it."
+_WHY_BOLD = "Bold: the interval excludes 0, and p (Holm) is below 0.05, with enough training seeds"
 _PLACE = (Header("Environment"), Header("Algorithm · model"))
 _MISSING = Cell(ABSENT, kind="missing")
 
@@ -57,8 +54,6 @@ def aggregates(board: Leaderboard) -> Table:
         Header("Macro mean", "Each family counting once, percent", "score-macro"),
         Header("Task mean", "Each environment counting once, percent", "score-macro"),
         Header("IQM", "Interquartile mean over seeds x environments, percent", "statistics"),
-        Header("Rank", "The best and the worst that it could have", "statistics"),
-        Header("Tie group", "Rows of a group have the same rank", "statistics"),
     )
     lines = (
         (
@@ -66,14 +61,12 @@ def aggregates(board: Leaderboard) -> Table:
             mean_cell(row.macro),
             share(row.task_mean),
             _iqm(row.aggregate),
-            *_standing(row),
         )
         for row in board.rows
         if row.aggregate is not None
         and board.has_percent_mean([c.name for c in board.environments])
     )
-    width = len(heads) if any(row.standing for row in board.rows) else len(heads) - 2
-    return Table(heads[:width], tuple(line[:width] for line in lines))
+    return Table(heads, tuple(lines))
 
 
 def details(board: Leaderboard, environment: Environment) -> Table:
@@ -99,34 +92,6 @@ def details(board: Leaderboard, environment: Environment) -> Table:
     return Table(tuple(heads), tuple(lines))
 
 
-def retries(board: Leaderboard) -> Table:
-    """Return success, steps or attempts, and improvement side by side; empty without retries."""
-    heads = (
-        *_PLACE,
-        Header("Success", "Share of episodes that succeed, percent"),
-        Header("Steps", "Turns in the environment, mean an episode"),
-        Header("Attempts", "Answers to one question, mean an episode"),
-        scores.IMPROVE.header,
-    )
-    lines = []
-    for environment in board.environments:
-        for row, score in board.results(environment):
-            turns = number(amount(score.turns), score.turns)
-            steps = environment.turns_name == "Steps"
-            if score.value is not None:
-                lines.append(
-                    (
-                        label(environment.heading),
-                        row_label(row),
-                        share(score.success_rate or 0.0),
-                        *((turns, _MISSING) if steps else (_MISSING, turns)),
-                        scores.IMPROVE.cell(score),
-                    )
-                )
-    tried = any(score.improve is not None for row in board.rows for score in row.scores)
-    return Table(heads, tuple(lines) if tried else ())
-
-
 def comparisons(board: Leaderboard) -> Table:
     """Return the paired differences in points of a hundred; those with random play come last."""
     heads = (
@@ -147,66 +112,11 @@ def comparisons(board: Leaderboard) -> Table:
             label(short[comparison.environment]),
             Cell(comparison.row, comparison.row),
             Cell(comparison.against, comparison.against),
-            *scores.comparison_cells(
-                comparison, title=_why_bold(comparison), strong=comparison.is_clear
-            ),
+            *scores.comparison_cells(comparison, title=_WHY_BOLD, strong=comparison.is_clear),
         )
         for comparison in (*board.comparisons, *board.against_random)
     )
     return Table(heads, tuple(lines))
-
-
-def _why_bold(comparison: Comparison) -> str:
-    if not comparison.is_tested:
-        return "One seed in a single game: no interval"
-    if comparison.low is None or comparison.high is None:
-        return "All paired differences are equal: no interval"
-    if comparison.seeds_needed:
-        return "Too few training seeds: this holds for these trained models only"
-    excludes = comparison.low > 0 or comparison.high < 0
-    interval = f"The interval {'excludes' if excludes else 'includes'} 0"
-    return f"{interval}; bold: it does, and p (Holm) is below 0.05"
-
-
-def unranked(board: Leaderboard) -> Table:
-    """Return what is shown without a rank, with the reason and the command that would mend it."""
-    short = board.short_names
-    return _reasons(
-        (short[score.environment], [row.label], score.reason, score.command)
-        for row in board.rows
-        for score in row.scores
-        if score.status == "unranked"
-    )
-
-
-def not_run(board: Leaderboard) -> Table:
-    """Return what was planned and not run: one line for rows that share reason and command."""
-    short = board.short_names
-    groups: dict[tuple[str, str, str], list[str]] = {}
-    for name, score in board.not_run:
-        key = (short[score.environment], score.reason or "", score.command or "")
-        groups.setdefault(key, []).append(name)
-    for row in board.rows:
-        for name in row.unselected:
-            groups.setdefault((short[name], _UNSELECTED, ""), []).append(row.label)
-    return _reasons(
-        (environment, names, reason, command)
-        for (environment, reason, command), names in groups.items()
-    )
-
-
-def _reasons(lines: Iterable[tuple[str, Sequence[str], str | None, str | None]]) -> Table:
-    """Return a table of (environment, labels of rows, reason, command)."""
-    cells = (
-        (
-            label(environment),
-            Cell(", ".join(names), names[0]),
-            Cell(reason or "", reason),
-            Cell(command or "", command),
-        )
-        for environment, names, reason, command in lines
-    )
-    return Table((*_PLACE, Header("Reason"), Header("Command")), tuple(cells))
 
 
 def settings(board: Leaderboard) -> Table:
@@ -341,13 +251,6 @@ def _iqm(aggregate: Aggregate) -> Cell:
     return Cell(f"{text}{mark}", aggregate.iqm, f"{aggregate.seeds} seeds{note}", "value")
 
 
-def _standing(row: Row) -> tuple[Cell, Cell]:
-    if row.standing is None:
-        return _MISSING, _MISSING
-    low, high, group = row.standing
-    return number(number_range([low, high]), low), number(str(group), group)
-
-
 def paper_sections(board: Leaderboard) -> list[Section]:
     """Return the tables that the LaTeX file has after the scores, if they have any line."""
     candidates = (replication_section(board), *game_sections(board))
@@ -401,9 +304,6 @@ def sections(board: Leaderboard) -> list[Section]:
         Section("sources", "Sources of the published scores", sources_table(board)),
         Section("aggregates", "Over the whole suite", aggregates(board), provisional),
         Section("families", "By family", families(board)),
-        Section("retries", "Success, steps, attempts, improvement", retries(board)),
         Section("samples", "Mathematics by samples", samples(board)),
-        Section("not-run", "Not run", not_run(board), code=(3,)),
-        Section("not-ranked", "Not ranked", unranked(board), code=(3,)),
     )
     return [section for section in candidates if section.table.rows]

@@ -2,8 +2,8 @@
 
 Bars are of the macro mean, of families and of environments, sorted; what is not ranked is hatched.
 A profile shows, for each score, the share of runs (seed x environment) above it: Agarwal et al.
-2021. Every plot is one figure for files. HTML draws its own bars, and has a small figure for each
-other panel. A panel shows the references and the best rows; the tables hold all.
+2021. HTML draws its own bars, and holds the SVG file of every other plot.
+A panel shows the references and the best rows; the tables hold all.
 """
 
 from __future__ import annotations
@@ -23,11 +23,10 @@ from pz_bench.report.content.cells import metric_name, points_text, unit_name, w
 from pz_bench.report.content.headline import headline_columns
 from pz_bench.report.drawings import draw_once
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.canvas import INK, MOST_PANELS, MOST_ROWS, Panel, Plot, colours, finish
+from pz_bench.report.plots.canvas import INK, MOST_PANELS, MOST_ROWS, Plot, colours, finish
 from pz_bench.report.plots.curves import (
     evaluated_environments,
     evaluation_figure,
-    evaluation_panels,
     name_sheets,
     plot_curves,
     training_figure,
@@ -35,14 +34,6 @@ from pz_bench.report.plots.curves import (
 from pz_bench.report.plots.simulations import list_searched_columns, plot_simulations
 from pz_bench.stats import ENOUGH_SEEDS
 from pz_bench.texttable import amount, percent
-
-__all__ = [
-    "cost_panel",
-    "evaluation_panels",
-    "files",
-    "plotted_environments",
-    "profile_panel",
-]
 
 _FORMATS = {"svg": canvas.svg, "png": canvas.png, "pdf": canvas.pdf}
 _MARKERS = "os^vP"
@@ -73,13 +64,9 @@ def _save(plot: Plot, names: Sequence[str]) -> list[bytes]:
     return [_FORMATS[name.rpartition(".")[2]](figure) for name in names]
 
 
-def plotted_environments(board: Leaderboard) -> Sequence[Environment]:
-    """Return the environments that have plots: of many, those of the page's first table."""
-    return board.environments if len(board.environments) <= MOST_PANELS else headline_columns(board)
-
-
 def _list_plots(board: Leaderboard) -> Iterator[tuple[str, Plot]]:
-    columns = plotted_environments(board)
+    has_many = len(board.environments) > MOST_PANELS
+    columns = headline_columns(board) if has_many else board.environments
     groups: list[Group] = [None] if board.has_percent_mean(board.shared) else []
     groups += [*board.averaged_families, *columns]
     if scored := [group for group in groups if _bars(board, group)]:
@@ -108,27 +95,6 @@ def _plot_profiles(board: Leaderboard) -> Plot:
     profiles = {row.label: row.profile for row in rows}
     content = _profile_title(rows), profiles, canvas.describe_rows(board, profiles)
     return Plot(partial(_profile_figure, board), content)
-
-
-def cost_panel(board: Leaderboard, environment: Environment) -> Panel | None:
-    """Return score against sampled tokens on one environment; None unless several rows sample."""
-    points = _points(board, environment)
-    if not points:
-        return None
-    words = ", ".join(f"{bar.label} {bar.text} with {amount(bar.tokens)} tokens" for bar in points)
-    alt = f"{_title(board, environment)} by sampled tokens: {words}"
-    salt = f"{board.suite} {environment.name} cost"
-    return canvas.panel(salt, alt, _plot_bars(_cost_figure, board, [environment]))
-
-
-def profile_panel(board: Leaderboard) -> Panel | None:
-    """Return the performance profiles; None where no row is complete over several environments."""
-    rows = _profiled(board)
-    if not rows:
-        return None
-    words = ", ".join(row.label for row in rows)
-    alt = f"{_profile_title(rows)}: share of runs above each score of {words}"
-    return canvas.panel(f"{board.suite} profiles", alt, _plot_profiles(board))
 
 
 @dataclass(frozen=True, slots=True)

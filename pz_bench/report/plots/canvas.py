@@ -15,7 +15,6 @@ import warnings
 import zlib
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import matplotlib
@@ -27,7 +26,6 @@ from rich.cells import cell_len
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
 from pz_bench.report.content.cells import write_share
-from pz_bench.report.drawings import draw_once
 from pz_bench.report.plots.fonts import FAMILY, Fonts, choose_fonts
 from pz_envs._terminal import printable
 
@@ -72,15 +70,6 @@ _LETTER = 0.063
 """Inches that a letter of a name takes."""
 
 
-@dataclass(frozen=True, slots=True)
-class Panel:
-    """One small plot as an ``<svg>`` element, and what it shows, for those who cannot see it."""
-
-    svg: str
-    alt: str
-    is_wide: bool = False
-
-
 class Plot(NamedTuple):
     """What draws a figure, and plain values that are equal only if the figure is."""
 
@@ -93,13 +82,6 @@ def describe_rows(board: Leaderboard, labels: Container[str]) -> list[object]:
     ink = colours(board)
     rows = (row for row in board.rows if row.label in labels)
     return [(row.label, row.name, row.control, ink[row.label]) for row in rows]
-
-
-def panel(salt: str, alt: str, plot: Plot) -> Panel:
-    """Return a plot as a part of a page; ``salt`` keeps its ids apart."""
-    with style(salt):
-        [text] = draw_once((salt, plot.content), lambda: [element(plot.draw()).encode()])
-    return Panel(text.decode(), alt)
 
 
 def drawable(text: str) -> str:
@@ -340,26 +322,15 @@ def pdf(figure: Figure) -> bytes:
     return buffer.getvalue()
 
 
-def element(figure: Figure) -> str:
-    """Return a figure as an element of a page: its ink is the page's, its size the column's.
-
-    To be called inside ``style``.
-    """
-    figure.patch.set_alpha(0)
-    return _inline(svg(figure).decode("utf-8"))
-
-
-def panel_of_file(salt: str, alt: str, content: bytes) -> Panel:
-    """Return a plot's SVG file as a part of a page; ``salt`` keeps its ids apart."""
-    text = _inline(content.decode("utf-8")).replace("fill: #ffffff", "fill: none", 1)
+def inline(salt: str, content: bytes) -> str:
+    """Return an SVG file as an element with the page's ink; ``salt`` keeps its ids apart."""
+    text = content.decode("utf-8").replace("fill: #ffffff", "fill: none", 1)
     prefix = f"s{zlib.crc32(drawable(salt).encode()):x}"
-    return Panel(re.sub(r'(id="|href="#|url\(#)(?=\w{11}[")])', rf"\1{prefix}", text), alt)
-
-
-def _inline(text: str) -> str:
+    text = re.sub(r'(id="|href="#|url\(#)(?=\w{11}[")])', rf"\1{prefix}", text)
     text = text[text.index("<svg") :]
     text = re.sub(r"<metadata>.*?</metadata>", "", text, flags=re.DOTALL)
     text = re.sub(r' xmlns(:xlink)?="[^"]*"', "", text)
-    text = re.sub(r'(<svg[^>]*?) width="[^"]*" height="[^"]*"', r"\1", text)
+    kind = "" if f' width="{72 * WIDTH:g}pt"' in text else ' class="wide"'
+    text = re.sub(r'(<svg[^>]*?) width="[^"]*" height="[^"]*"', rf"\1{kind}", text)
     text = re.sub(r'<g id="[^"]*"', "<g", text)
     return text.replace(INK, "currentColor")

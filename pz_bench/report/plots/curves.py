@@ -12,7 +12,6 @@ from __future__ import annotations
 import functools
 import itertools
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -97,28 +96,6 @@ def name_sheets(board: Leaderboard) -> dict[str, list[str]]:
     return {"training" if number == 1 else f"training-{number}": sheet for number, sheet in sheets}
 
 
-def sheet_panels(
-    board: Leaderboard, environments: Sequence[str], drawn: bytes | None = None
-) -> list[canvas.Panel]:
-    """Return the learning curves of each of these environments, as parts of a page.
-
-    ``drawn`` is the SVG file of their sheet. A single environment is not drawn again.
-    """
-    panels = []
-    for name in environments:
-        measure = "points"
-        if not board.held_out_curves:
-            measure = MEASURES[_curves(board, name)[0].measure].format("training")
-        alt = f"{board.short_names[name]}: {measure}: {', '.join(_labels(board, name))}"
-        salt = f"{board.suite} {name} training"
-        if drawn and len(environments) == 1:
-            panel = canvas.panel_of_file(salt, alt, drawn)
-        else:
-            panel = canvas.panel(salt, alt, plot_curves(training_figure, board, [name]))
-        panels.append(replace(panel, is_wide=is_crowded(board, name)))
-    return panels
-
-
 def training_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:
     """Return a figure with a panel for each environment; a crowded one must come alone."""
     if is_crowded(board, environments[0]):
@@ -136,17 +113,6 @@ def evaluated_environments(board: Leaderboard) -> list[str]:
     """Return the environments on which a row was evaluated several times during its training."""
     names = [] if board.held_out_curves else trained_environments(board)
     return [name for name in names if _evaluated(board, name)]
-
-
-def evaluation_panels(board: Leaderboard) -> list[canvas.Panel]:
-    """Return a panel of the evaluations during training for each environment that has several."""
-    panels = []
-    for name in evaluated_environments(board):
-        labels = ", ".join(curve.row for curve in _evaluated(board, name))
-        alt = f"{board.short_names[name]}: evaluations during training: {labels}"
-        plot = plot_curves(evaluation_figure, board, [name])
-        panels.append(canvas.panel(f"{board.suite} {name} evaluations", alt, plot))
-    return panels
 
 
 def evaluation_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:

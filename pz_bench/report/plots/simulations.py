@@ -40,17 +40,6 @@ def plot_simulations(board: Leaderboard, columns: Sequence[Environment]) -> canv
     return canvas.Plot(partial(_draw_figure, panels), panels)
 
 
-def simulation_panels(board: Leaderboard) -> list[canvas.Panel]:
-    """Return each column's plot as a part of a page."""
-    panels = []
-    for column in list_searched_columns(board):
-        names = ", ".join(line.name for line in _list_lines(board, column))
-        alt = f"{column.heading}: {unit_name(column)} by simulations: {names}"
-        salt = f"{board.suite} {column.name} simulations"
-        panels.append(canvas.panel(salt, alt, plot_simulations(board, [column])))
-    return panels
-
-
 def _list_lines(board: Leaderboard, column: Environment) -> list[_Line]:
     curves = [curve for curve in board.simulation_curves if curve.environment == column.name]
     scores = {row.label: score for row, score in board.results(column)}

@@ -17,7 +17,7 @@ def list_caveats(board: Leaderboard) -> list[str]:
     """
     if board.standings is None:
         board = replace(board, warnings=tuple(item for item in board.warnings if not item.seeds))
-    warnings = footnotes.split_warnings(board, by_seed=False)
+    warnings = footnotes.split_warnings(board, advises=False)
     sentences = [
         *findings.opening(board),
         *findings.further_findings(board),
@@ -27,4 +27,4 @@ def list_caveats(board: Leaderboard) -> list[str]:
         *(footnotes.notes(board, board.columns) if board._has_standing else ()),
         *describe_left_out(board),
     ]
-    return [footnotes.drop_advice(sentence) for sentence in sentences if sentence]
+    return list(filter(None, sentences))

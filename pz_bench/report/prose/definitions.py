@@ -61,10 +61,6 @@ def _statistics(board: Leaderboard) -> list[str]:
         "side's seeds plus what the clusters add; columns from the same runs or tasks vary "
         "together. p is corrected by Holm's method over the comparisons of one kind, and a "
         "difference is clear if that is below 0.05.",
-        f"With fewer than {scores.FEWEST_SEEDS} training seeds, an interval holds for those "
-        "trained models only and gives no verdict on the algorithm.",
         "P(better) counts a tie as one half. The detectable difference is (z.975 + z.8) standard "
         "errors. The IQM is the mean of the middle half of all seed means.",
-        "A score is not ranked when planned seeds or episodes are missing or when more than "
-        f"{100 * scores.MAX_FAILURES:.0f} % of its episodes failed.",
     ]

@@ -6,7 +6,6 @@ Each footnote stands once, and only under a table that needs it.
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -14,29 +13,24 @@ from typing import NamedTuple
 from pz_bench import scores
 from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Remark, Row
 from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS, OtherDefaults, TrainingLog
-from pz_bench.report.content.cells import NO_RESULT, TRAINED_ON, return_text
+from pz_bench.report.content.cells import TRAINED_ON, return_text
 from pz_bench.report.content.game_tables import points_notes
-from pz_bench.report.content.headline import HIGHEST, explain_search, is_pairwise, shows_success
+from pz_bench.report.content.headline import HIGHEST, explain_search, is_pairwise
 from pz_bench.report.content.names import EARLIER_MARK
-from pz_bench.report.content.ranking import find_lacking
-from pz_bench.report.prose.findings import list_doubted, opening, seeds_note
-from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places, shorten_lists
+from pz_bench.report.content.ranking import find_lacking, is_of_models_only
+from pz_bench.report.prose.lists import MOST_NAMES, listed, name_places, shorten_lists
 from pz_bench.report.prose.protocol import how_played
-from pz_bench.report.prose.sample_size import describe_ties
 from pz_bench.report.prose.standings import describe_measure
 from pz_bench.scores import Score
-from pz_bench.scores.comparisons import OTHER_CODE_MARK
-from pz_bench.texttable import ABSENT, number_range, percent, split_sentences
+from pz_bench.texttable import number_range, percent, split_sentences
 from pz_envs._version import version_key
 
 MANY_CUT = 0.05
 """Share of cut replies or episodes from which a table warns."""
 
-_MOST_ALIKE = 5
 _MOST_WARNINGS = 3
 
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
-_REFERENCES = {"random": "random acts at random", "expert": "expert plays the known solution"}
 
 
 def notes(
@@ -62,7 +56,6 @@ def notes(
             f"The first table shows {len(columns)} of {len(board.columns)} environments. Ranks use "
             "all of them."
         )
-    sentences.append(" ".join(_signs(board, columns)))
     sentences += points_notes(board)
     if names := [f'"{shown}" is "{name}"' for name, shown in board.display_names]:
         sentences.append(f"In commands and data files, {'; '.join(names)}.")
@@ -77,21 +70,22 @@ def notes(
         else f"This table has the tasks of release {name}. New cells are not comparable."
         for name in board.task_sets
     ]
-    sentences += _training_data(board)
     sentences += _return_ranges(columns)
     sentences += [f"{column.heading}: {column.stand_in}" for column in columns if column.stand_in]
     sentences += _hidden_arguments(columns)
-    sentences += (" ".join(_sample_sizes(board)), how_played(board), _stopped_expert(board))
+    sentences += (" ".join(_sample_sizes(board)), how_played(board))
     return list(filter(None, sentences))
 
 
-def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: bool = False) -> str:
-    """Return the line under a first table: what its marks mean.
-
-    ``for_paper`` leaves out the advice on seeds.
-    """
-    if board.standings and board.standings.tables and not for_paper:
+def legend(board: Leaderboard, columns: Sequence[Environment]) -> str:
+    """Return the line under a page's first tables: what their numbers and marks mean."""
+    if board.standings and board.standings.tables:
         return describe_measure(board.standings)
+    return explain_marks(board, columns)
+
+
+def explain_marks(board: Leaderboard, columns: Sequence[Environment]) -> str:
+    """Return the legend of a ranked table with these columns."""
     has_intervals = not (columns and all(column.shows_deviation for column in columns))
     sentences = [
         *["Intervals are 95 %."] * has_intervals,
@@ -107,15 +101,8 @@ def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: boo
             f"{HIGHEST.capitalize()}: under other protocols, and mostly read second-hand."
         )
     if any(row.ahead_in for row in _shown_rows(board)):
-        sentences.append("Bold: clearly ahead.")
-    if for_paper:
-        return drop_advice(" ".join(sentences))
-    return " ".join(sentence for sentence in sentences if sentence not in opening(board))
-
-
-def drop_advice(text: str) -> str:
-    """Return ``text`` for a paper, without the advice on seeds."""
-    return re.sub(r"[:;] add \d seeds?[^.]*", "", text)
+        sentences.append("Bold: clearly ahead of every other row but the expert.")
+    return " ".join(sentences)
 
 
 def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:
@@ -136,14 +123,13 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
     tables = map(board.select, board.parts) if board.parts else [board]
     places = (place for remark in remarks for place in remark.places)
     other_defaults = [*dict.fromkeys(board.row_names[row] for row, name in places if name in names)]
+    seeds = f"A score of under {scores.FEWEST_SEEDS} training seeds is in no rank or verdict."
+    if is_of_models_only(board.rows):
+        seeds = f"Under {scores.FEWEST_SEEDS} seeds: this holds for these trained models only."
     texts = (
-        (seeds_note(board), any(score.seeds_needed for score in shown)),
-        (
-            f"Tie: {describe_ties(board) or 'not clearly apart'}.",
-            any(row.ties for row in _shown_rows(board)),
-        ),
+        (seeds, any(score.seeds_needed for score in shown)),
+        ("Tie: not clearly apart.", any(row.ties for row in _shown_rows(board))),
         ("No rank: the row lacks a column.", any(find_lacking(table.rows) for table in tables)),
-        (f'"{NO_RESULT}" marks a score without episodes.', any(map(_has_no_result, shown))),
         (trained_on, is_trained_on),
         (
             f"In {route_games}, RL learns one route: the best that training found.",
@@ -155,14 +141,6 @@ def marks(board: Leaderboard, columns: Sequence[Environment], *, details: bool =
             any(column.returns for column in columns),
         ),
         *((text, details) for text in explain_search(board, columns)),
-        (
-            "No search: the trained agent chooses its commands without its world model.",
-            any(name in names for row in board.rows for name, _ in row.no_search),
-        ),
-        (
-            "Other code: the two rows were measured with different code or releases.",
-            OTHER_CODE_MARK in " ".join(opening(board)),
-        ),
     )
     shown_marks = [text for text, applies in texts if text and applies]
     if other_defaults:
@@ -180,50 +158,6 @@ def _return_ranges(columns: Sequence[Environment]) -> Iterator[str]:
             )
 
 
-def _has_no_result(score: scores.Score) -> bool:
-    return score.status == "unranked" and not score.episodes
-
-
-def _signs(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]:
-    """Yield what the other signs in the table mean."""
-    places = [(row, column.name) for row in board.rows for column in columns]
-    shown = [score for row, name in places if (score := row.score(name)) is not None]
-    absent = [name in row.unselected for row, name in places if row.score(name) is None]
-    if any(row.ahead_in for row in board.rows):
-        yield "A bold score is ahead of every other row but the expert (corrected p < 0.05)."
-    if any(shows_success(board, column) for column in columns):
-        yield "Won: the success rate, beside a score with partial credit."
-    if bare := [s for s in shown if s.value is not None and s.low == s.high]:
-        single = [score.episodes for score in bare if score.low is None]
-        causes = [f"every {'seed' if board.in_points else 'episode'} had the same result"]
-        causes += ["there was only one"] if 1 in single else []
-        causes += ["one training seed played one game"] if max(single, default=0) > 1 else []
-        yield f"No interval: {', or '.join(causes)}."
-    if any(score.failures for score in shown):
-        yield "A failed episode counts as 0, unless its request got no reply."
-    if kinds := sorted({_REFERENCES[row.algorithm] for row in board.rows if row.anchor}):
-        yield f"References: {', '.join(kinds)}."
-    if not all(absent):
-        yield f"{ABSENT}: not in the matrix."
-    if any(score.status == "unranked" and score.value is not None for score in shown):
-        yield "In parentheses: incomplete or not comparable, so not ranked."
-
-
-def _training_data(board: Leaderboard) -> Iterator[str]:
-    """Yield how many of the scored tasks were trained on, where they were counted."""
-    marked = [(row, score) for row in board.rows for score in row.scores if score.on_training_data]
-    if not marked or board.in_points:
-        return
-    counts = []
-    for column in board.environments:
-        counted = [s for _, s in marked if s.environment == column.name and s.trained_tasks]
-        if counted:
-            trained = number_range([score.trained_tasks or 0 for score in counted])
-            evaluated = number_range([score.evaluated_tasks or score.tasks for score in counted])
-            counts.append(f"{column.heading}: {trained} of {evaluated} tasks were trained on.")
-    yield " ".join(counts)
-
-
 def _hidden_arguments(columns: Sequence[Environment]) -> Iterator[str]:
     """Yield what the headings leave out: generated questions, and the environments' arguments."""
     places: dict[str, list[str]] = {}
@@ -238,17 +172,6 @@ def _hidden_arguments(columns: Sequence[Environment]) -> Iterator[str]:
         yield " ".join(
             f"{listed(names, 'environments')}: {text}." for text, names in places.items()
         )
-
-
-def _stopped_expert(board: Leaderboard) -> str:
-    """Return where the turn limit keeps even the expert from the full score."""
-    shares = [
-        f"{board.short_names[score.environment]} ({percent(share)} % of its episodes)"
-        for row in board.rows
-        for score in row.scores
-        if row.algorithm == "expert" and (share := dict(score.truncated).get("turns"))
-    ]
-    return f"The turn limit stops the expert on {listed(shares, 'environments')}." if shares else ""
 
 
 def _sample_sizes(board: Leaderboard) -> Iterator[str]:
@@ -276,25 +199,24 @@ class PageWarnings(NamedTuple):
     logs: list[str]
 
 
-def split_warnings(board: Leaderboard, *, by_seed: bool = True) -> PageWarnings:
+def split_warnings(board: Leaderboard, *, advises: bool = True) -> PageWarnings:
     """Return ``warnings`` for a page, which shows at most three."""
     logs = tuple(remark for remark in board.warnings if isinstance(remark, TrainingLog))
     others = tuple(remark for remark in board.warnings if not isinstance(remark, TrainingLog))
-    sentences = warnings(replace(board, warnings=others), by_seed=by_seed)
+    sentences = warnings(replace(board, warnings=others), advises=advises)
     return PageWarnings(
         shown=sentences[:_MOST_WARNINGS],
         lesser=sentences[_MOST_WARNINGS:],
-        logs=list(_remarks(replace(board, warnings=logs))),
+        logs=list(_join_remarks(replace(board, warnings=logs), advises=True)),
     )
 
 
-def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
-    """Return what may explain a score: the cells' warnings, equal weights, no reward, limits.
+def warnings(board: Leaderboard, *, advises: bool = True) -> list[str]:
+    """Return what may explain a score: the cells' warnings, equal weights, limits and code.
 
-    Without ``by_seed``, each kind of warning stands once, without its seeds and its advice.
+    Without ``advises``, each warning has only its first sentence.
     """
-    remarks = _remarks(board) if by_seed else _join_remarks(board)
-    sentences = [*list_doubted(board), *remarks]
+    sentences = list(_join_remarks(board, advises=advises))
     if board.answer_problem:
         sentences.insert(0, f"The matrix's answer is not shown. {board.answer_problem}")
     groups: dict[tuple[str, ...], list[str]] = {}
@@ -306,14 +228,7 @@ def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
         "training."
         for rows, names in groups.items()
     ]
-    unrewarded: list[Place] = [
-        (curve.row, curve.environment)
-        for curve in board.curves
-        if curve.measure != "imitation" and not any(curve.values)
-    ]
-    if unrewarded:
-        sentences.append(f"No training episode scored: {name_places(board, unrewarded)}.")
-    return [*sentences, *_cut_short(board), *_mixed_code(board, advises=by_seed)]
+    return [*sentences, *_cut_short(board), *_mixed_code(board, advises=advises)]
 
 
 def _mixed_code(board: Leaderboard, *, advises: bool) -> Iterator[str]:
@@ -331,30 +246,8 @@ def _mixed_code(board: Leaderboard, *, advises: bool) -> Iterator[str]:
     )
 
 
-def _remarks(board: Leaderboard) -> Iterator[str]:
-    """Yield the cells' warnings; of a row's that differ only in numbers, the first in full.
-
-    A warning that comes with many different numbers stands once for all rows.
-    """
-    kinds: dict[tuple[str, ...], list[Remark]] = {}
-    uses = Counter(_NUMBER.sub("0", remark.text) for remark in board.warnings)
-    for remark in board.warnings:
-        if not remark.text.startswith("Stand-in:"):  # the notes say so
-            kind = _NUMBER.sub("0", remark.text)
-            rows = dict.fromkeys(row for row, _ in remark.places if uses[kind] <= _MOST_ALIKE)
-            kinds.setdefault((kind, *rows), []).append(remark)
-    for first, *others in kinds.values():
-        seeds = f", seed{'s' * (len(first.seeds) > 1)} {', '.join(map(str, first.seeds))}"
-        more = f" ({len(others)} more with other numbers in {board.suite}.json)" if others else ""
-        if not first.places:
-            yield from (remark.text for remark in (first, *others))
-            continue
-        place = name_places(board, first.places) + (seeds if first.seeds else "")
-        yield f"{place}: {first.text.rstrip('.')}{more}."
-
-
-def _join_remarks(board: Leaderboard) -> Iterator[str]:
-    """Yield the first sentence of each kind of warning once, with all its places."""
+def _join_remarks(board: Leaderboard, *, advises: bool) -> Iterator[str]:
+    """Yield each kind of warning once, with all its places; the JSON file has every one."""
     kinds: dict[str, list[Remark]] = {}
     for remark in board.warnings:
         if not remark.text.startswith("Stand-in:"):
@@ -375,8 +268,8 @@ def _join_remarks(board: Leaderboard) -> Iterator[str]:
         }
         some = ", in some seeds" * bool(warned and played - warned)
         example = ", for example" * any(remark.text != alike[0].text for remark in alike)
-        sentence = split_sentences(alike[0].text)[0].rstrip(".")
-        yield f"{name_places(board, places)}{some}{example}: {sentence}."
+        text = alike[0].text if advises else split_sentences(alike[0].text)[0]
+        yield f"{name_places(board, places)}{some}{example}: {text.rstrip('.')}."
 
 
 def _cut_short(board: Leaderboard) -> list[str]:

@@ -9,8 +9,6 @@ from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.prose.lists import Place, name_places
 from pz_bench.texttable import count
 
-_MOST_REASONS = 6
-
 
 class Lack(NamedTuple):
     """A sentence on something that is not in the table, and the command that gets it, if any."""
@@ -44,12 +42,10 @@ def list_lacks(board: Leaderboard, statuses: Sequence[str] = ("not_run", "unrank
                 key = (status, score.reason or "", score.command or "")
                 reasons.setdefault(key, []).append((row.label, score.environment))
     lacks = [Lack(f"Left out: {sentence}") for sentence in board.absent]
-    for (status, reason, command), places in list(reasons.items())[:_MOST_REASONS]:
+    for (status, reason, command), places in reasons.items():
         head = "Not run" if status == "not_run" else "Not ranked"
         why = f": {reason.rstrip('.')}" if reason else ""
         lacks.append(Lack(f"{head}: {name_places(board, places)}{why}.", command))
-    if more := sum(map(len, list(reasons.values())[_MOST_REASONS:])):
-        lacks.append(Lack(f"Not run or not ranked: {more} more, listed in {board.suite}.json."))
     if unselected := sum(len(row.unselected) for row in board.rows):
         lacks.append(
             Lack(

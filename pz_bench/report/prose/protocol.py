@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from pz_bench.report.content.board import Environment, Leaderboard
-from pz_bench.report.prose.findings import list_doubted
 from pz_bench.report.prose.lists import listed, name_values, shorten_lists
 from pz_bench.report.prose.standings import describe_games, describe_measure
 from pz_bench.scores import MAX_FAILURES, Score
@@ -90,7 +89,6 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
     if all(score.status == "ranked" for score in results):
         yield "All rows of an environment play the same task instances."
     yield how_played(board)
-    yield from list_doubted(board)
     yield _describe_lists(board)
     yield from _training(board)
     if any(score.on_training_data for score in results):

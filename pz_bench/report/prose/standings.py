@@ -54,7 +54,6 @@ def describe_places(standings: Standings) -> Iterator[str]:
         cost = "" if row.usd is None else f", for ${_usd(row.usd)}"
         games = f" on {_count_games(standing)}" if standing.missing else ""
         place = f"place {_find_place(standing, row)} of {len(standing.placings)}"
-        place += _neighbors(standing, row)
         if not standing.has_places:
             place = "no place, which needs half of the games"
         yield (
@@ -120,14 +119,6 @@ def _find_place(standing: StandingTable, row: Placing) -> int:
     """Return a row's place; rows that show the same score share one."""
     shown = float(percent(row.value))
     return 1 + sum(float(percent(other.value)) > shown for other in standing.placings)
-
-
-def _neighbors(standing: StandingTable, row: Placing) -> str:
-    others = [p for p in standing.placings if p.source and percent(p.value) != percent(row.value)]
-    above = [("below", other) for other in others if other.value > row.value][-1:]
-    below = [("above", other) for other in others if other.value < row.value][:1]
-    parts = [f"{word} {other.system} ({percent(other.value)})" for word, other in above + below]
-    return f", {' and '.join(parts)}" if parts else ""
 
 
 def _usd(dollars: float) -> str:

@@ -24,23 +24,26 @@ if TYPE_CHECKING:
 def to_html(board: Leaderboard, drawn: Mapping[str, bytes] | None = None) -> str:
     """Return the HTML page; ``drawn`` has the files of its plots, if these are made already."""
     from pz_bench.report import plots
-    from pz_bench.report.plots import curves, simulations
+    from pz_bench.report.plots.canvas import inline
 
+    if drawn is None:
+        drawn = plots.files(board, lambda name: name.endswith(".svg"))
+    figures = {
+        name.removeprefix(f"{board.suite}-").removesuffix(".svg"): inline(name, content)
+        for name, content in drawn.items()
+        if name.endswith(".svg")
+    }
     return render(
         "leaderboard.html.j2",
         **_opening(board),
         caption=footnotes.curves_caption(board),
         definitions=definitions.definitions(board),
         episodes_page=headline.episodes_page(board) if board.origin else "",
-        curves=[
-            curves.sheet_panels(board, sheet, (drawn or {}).get(f"{board.suite}-{name}.svg"))
-            for name, sheet in curves.name_sheets(board).items()
-        ],
-        simulations=simulations.simulation_panels(board),
+        figures=figures,
+        curves=[name for name in figures if name.startswith("training")],
         departures=standings.list_departures(board),
         protocol=protocol.paragraph(board),
         tables=tables,
-        plots=plots,
     )
 
 

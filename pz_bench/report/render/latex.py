@@ -23,7 +23,7 @@ from pz_bench.report.content.headline import (
 from pz_bench.report.content.tables import paper_sections
 from pz_bench.report.prose import footnotes, protocol
 from pz_bench.report.prose.caveats import list_caveats
-from pz_bench.report.prose.findings import opening, unequal_starts
+from pz_bench.report.prose.findings import opening
 from pz_bench.report.prose.lists import listed
 from pz_bench.report.prose.standings import list_departures, list_differences
 from pz_bench.texttable import Cell, Table, number_range, split_interval
@@ -153,15 +153,14 @@ def _list_tables(board: Leaderboard) -> Iterator[str]:
     for number, part in enumerate(board.parts, start=1):
         alone = board.select(part)
         notes = [*list_column_notes(board, part), part.note]
-        notes += [footnotes.legend(alone, alone.columns, for_paper=True), *differences, *departures]
+        notes += [footnotes.explain_marks(alone, alone.columns), *differences, *departures]
         caption = _write_caption(board, part.title, [board.column(name) for name in part.columns])
         table = first_table(alone)
         yield from _floats(table, caption, notes, f"{board.suite}-table-{number}")
     for start in range(0, len(board.columns), MOST_COLUMNS):
         columns = board.columns[start : start + MOST_COLUMNS]
-        notes = [footnotes.legend(board, columns, for_paper=True)]
+        notes = [footnotes.explain_marks(board, columns)]
         notes += footnotes.notes(board, columns, is_complete=True)
-        notes += [] if start else unequal_starts(board)
         notes += [*differences, *departures]
         name = f"{board.suite}-{start // MOST_COLUMNS + 1}" if start else board.suite
         caption = _write_caption(board, board.title, columns)

@@ -70,7 +70,7 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     parts += [_fold(section.title, _section(section)) for section in folded_tables(board)]
     if lacks and are_lacks_folded(board):
         parts.append(_fold("Not run", [lacks]))
-    warnings = footnotes.split_warnings(board, by_seed=False)
+    warnings = footnotes.split_warnings(board, advises=False)
     notes = [*warnings.lesser, *findings.further_findings(board), *footnotes.notes(board, columns)]
     notes += describe_left_out(board)
     if any(name.endswith("-training.svg") for name in pictures):

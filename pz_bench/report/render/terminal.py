@@ -11,7 +11,6 @@ from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderR
 from rich.text import Text
 
 from pz_bench.protocol.schema import OVERALL
-from pz_bench.report.content import replication, tables
 from pz_bench.report.content.board import Environment, Leaderboard
 from pz_bench.report.content.headline import (
     headline,
@@ -21,6 +20,7 @@ from pz_bench.report.content.headline import (
     turn,
 )
 from pz_bench.report.prose import findings, footnotes
+from pz_bench.report.prose.left_out import list_lacks
 from pz_bench.report.prose.standings import DOLLARS
 from pz_bench.texttable import (
     ABSENT,
@@ -37,8 +37,6 @@ from pz_envs._terminal import printable
 
 _MOST_COMPARISONS = 6
 _NOTE_WIDTH = 11
-_MOST_LINES = 6
-"""Lines after the table. The command adds two: where the page is, and what to type next."""
 
 
 def render_terminal(board: Leaderboard, *, details: bool = False) -> RenderableType:
@@ -55,7 +53,7 @@ def render_terminal(board: Leaderboard, *, details: bool = False) -> RenderableT
             *(_first_tables(replace(board, question="")) if has_subsets else ()), *standings
         )
     if not details:
-        return Group(*_first_tables(board), _Answer(board))
+        return Group(*_first_tables(board), *_answer(board))
     lines = (Text(printable(text), style=style) for text, style in _details(board))
     return Group(_Headline(board, board.columns), *lines, *standings)
 
@@ -104,32 +102,14 @@ def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
         yield Text(printable(part.note) + "\n" * bool(part.note), style="dim")
 
 
-@dataclass(frozen=True, slots=True)
-class _Answer:
-    """The matrix's answer or a few lines of findings, then the marks and what is left out."""
-
-    board: Leaderboard
-
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        """Yield the lines."""
-
-        def join(sentences: Sequence[str], style: str = "") -> Text:
-            return Text(printable(" ".join(filter(None, sentences))), style=style)
-
-        def height(text: Text) -> int:
-            return len(text.wrap(console, options.max_width))
-
-        board = self.board
-        marks = footnotes.marks(board, headline_columns(board), details=not board.parts)
-        marks.append(findings.missing(board))
-        warnings = len(footnotes.warnings(board))
-        flag = f"{count(warnings, 'warning') + ' and notes' if warnings else 'Notes'}: --details"
-        end = join([*marks, flag], "dim")
-        sentences = [board.answer] if board.answer else []  # whole: its caveats come last
-        sentences = sentences or [each for each in findings.opening(board) if each not in marks]
-        while sentences[1:] and height(join(sentences)) + height(end) > _MOST_LINES:
-            sentences.pop()
-        yield from filter(None, (join(sentences, "bold"), end))
+def _answer(board: Leaderboard) -> Iterator[Text]:
+    """Yield the matrix's answer or the findings, then the marks and where the notes are."""
+    if sentences := findings.opening(board):
+        yield Text(printable(" ".join(sentences)), style="bold")
+    marks = footnotes.marks(board, headline_columns(board), details=not board.parts)
+    warnings = len(footnotes.warnings(board))
+    flag = f"{count(warnings, 'warning') + ' and notes' if warnings else 'Notes'}: --details"
+    yield Text(printable(" ".join([*marks, flag])), style="dim")
 
 
 def _details(board: Leaderboard) -> list[tuple[str, str]]:
@@ -137,12 +117,8 @@ def _details(board: Leaderboard) -> list[tuple[str, str]]:
     notes = [*footnotes.marks(board, board.columns), *footnotes.notes(board, board.columns)]
     lines = [(note, "dim") for note in notes]
     lines += [(f"Warning: {warning}", "yellow") for warning in footnotes.warnings(board)]
-    lines += [(f"Left out: {sentence}", "yellow") for sentence in board.absent]
-    for head, table in (("Not run", tables.not_run(board)), ("Not ranked", tables.unranked(board))):
-        for row in table.rows:
-            environment, name, reason, command = (cell.text for cell in row)
-            tail = f"  →  {command}" if command else ""
-            lines.append((f"{head}: {environment} ({name}): {reason}{tail}", "yellow"))
+    for sentence, command in list_lacks(board):
+        lines.append((f"{sentence}  →  {command}" if command else sentence, "yellow"))
     trained = [each for each in board.comparisons if each.kind in ("trained", "controls")]
     own = [each for each in board.comparisons if each.kind == "own"]
     for comparison in (*trained, *own) if len(trained) <= _MOST_COMPARISONS else own:
@@ -157,7 +133,7 @@ def _details(board: Leaderboard) -> list[tuple[str, str]]:
             f"Holm {p_value(comparison.p_holm)}"
         )
         lines.append((text, "green" if comparison.is_clear and comparison.difference > 0 else ""))
-    sentences = filter(None, (board.answer, *findings.findings(board), replication.summary(board)))
+    sentences = filter(None, (board.answer, *findings.findings(board)))
     return [*lines, ("", ""), *((sentence, "bold") for sentence in sentences)]
 
 
