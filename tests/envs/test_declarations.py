@@ -33,6 +33,8 @@ class Sized(Listed):
 
 
 class Late(Drawn):
+    task_range = range(7)
+
     def __init__(self):
         super().__init__()
         self.default_max_turns = 5

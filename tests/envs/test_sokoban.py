@@ -18,7 +18,15 @@ from pz_envs.datasets import find_file
 from pz_envs.seeding import generator
 from pz_envs.sokoban.env import COMMANDS, SokobanEnv
 from pz_envs.sokoban.generator import Knobs, generate, pull_depths
-from pz_envs.sokoban.levels import Level, Split, load_levels, parse_level, split_of, walkable
+from pz_envs.sokoban.levels import (
+    Level,
+    Split,
+    load_levels,
+    parse_level,
+    split_of,
+    split_of_room,
+    walkable,
+)
 from pz_envs.sokoban.solver import Boxes, is_deadlock, live_cells, reachable, solve
 
 _LEVEL = """
@@ -350,10 +358,11 @@ def test_the_same_seed_is_the_same_level_and_another_seed_another() -> None:
     assert env.reset(seed=7) == other.reset(seed=7)
 
 
-def test_splits_are_disjoint_whatever_way_a_level_is_turned() -> None:
+@pytest.mark.parametrize(("by", "find_split"), [("position", split_of), ("room", split_of_room)])
+def test_splits_are_disjoint_whatever_way_a_level_is_turned(by, find_split) -> None:
     knobs = Knobs((5, 5), (1, 1), 1)
     drawn = {
-        split: {generate(generator("small", i), split, knobs).rows for i in range(60)}
+        split: {generate(generator("small", i), split, knobs, by).rows for i in range(60)}
         for split in _SPLITS
     }
     assert min(map(len, drawn.values())) > 5
@@ -361,7 +370,7 @@ def test_splits_are_disjoint_whatever_way_a_level_is_turned() -> None:
         for rows in levels:
             turned = tuple("".join(column) for column in zip(*reversed(rows), strict=True))
             for form in (rows, rows[::-1], tuple(row[::-1] for row in rows), turned):
-                assert split_of(parse_level("\n".join(form))) == split
+                assert find_split(parse_level("\n".join(form))) == split
                 assert not [s for s in _SPLITS if s != split and form in drawn[s]]
 
 

@@ -248,7 +248,7 @@ def test_an_unknown_way_of_choosing_is_refused(model, value):
     with pytest.raises(ConfigError, match="whole"):
         ZeroShot(model, choose=value)
     with pytest.raises(ConfigError, match="whole"):
-        settings_of({"env": "pz/NumberLine-v0", "steps": 1, "choose": value}, "test")
+        settings_of({"env": "pz/NumberLine-v0", "model": "tiny", "choose": value}, "test")
 
 
 @pytest.mark.parametrize("choose", [True, "whole"])

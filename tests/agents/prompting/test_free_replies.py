@@ -5,7 +5,7 @@ import json
 import shutil
 
 import pytest
-from stored_samples import check_resumable, store_config
+from stored_samples import store_config
 
 from pz_agents.algorithms.r3l import retry_figures
 from pz_agents.errors import ModelError
@@ -15,7 +15,7 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot, find_template
 from pz_agents.prompting.conversation import for_family, system_text
 from pz_agents.prompting.reflection import FIELDS
-from pz_agents.training.resuming import keep_stored_values
+from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_agents.training.settings import algorithm_options
 from pz_envs.catalog import families
@@ -27,6 +27,7 @@ LAKE = {"env": "pz/FrozenLake-v0", "env_kwargs": {"reply_format": "tags"}, "temp
 
 def play(model, **changes):
     sizes = {"groups_per_step": 1, "group_size": 2, "max_turns": 2, "max_new_tokens": 64}
+    sizes |= {"algorithm": "grpo", "choose": False, "temperature": 1.0}
     with contextlib.closing(Player(settings_of(LAKE | sizes | changes), model)) as player:
         return player.apply_reward_functions(player.play(1))
 
@@ -108,4 +109,4 @@ def test_a_run_that_believed_its_reports_resumes_so(tmp_path):
     store_config(tmp_path, saved)
     resumed = keep_stored_values(settings, tmp_path, "auto")
     assert algorithm_options(resumed).outcome == "report"
-    check_resumable(saved, resumed, "run")
+    check_stored(next(tmp_path.rglob("config.json")), resumed, tmp_path)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pz_agents import load_agent, play_held_out
+from pz_agents import play_held_out
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import evaluate
 from pz_agents.rollout.evaluation import NO_LIMIT, Evaluation, list_differences
@@ -33,10 +33,13 @@ def test_crash_counts_as_the_worst():
     assert (result.metrics["failed"], result.metrics["reward"]) == (1, -5)
 
 
-@pytest.mark.parametrize(("limits", "warns"), [({}, True), ({"limits": Limits(turns=70)}, False)])
-def test_short_default_limit_warns(limits, warns, caplog):
-    list(play_held_out(load_agent("expert"), LINE, 1, env_kwargs={"max_position": 31}, **limits))
-    assert ("--max-turns 62" in caplog.text) == warns
+@pytest.mark.parametrize(("limits", "turns"), [({}, 62), ({"limits": Limits(turns=12)}, 12)])
+def test_longer_game_gets_the_turns_that_it_needs(limits, turns):
+    def stay(observation, info):
+        return "wait"
+
+    (episode,) = play_held_out(stay, LINE, 1, env_kwargs={"max_position": 31}, **limits)
+    assert len(episode.steps) == turns
 
 
 def test_differences_name_each_value():

@@ -683,7 +683,8 @@ class Well(TextEnv):
 
 def pull(kind, reply=lambda turn: "pull", count=1, concurrency=4):
     wells = [EpisodeSpec(f"e{number}", f"well-{kind}", number) for number in range(count)]
-    options = {"limits": Limits(), "seed": 0, "concurrency": concurrency, "together": True}
+    options = {"limits": Limits(repeats=20), "seed": 0, "concurrency": concurrency}
+    options |= {"together": True}
     return list(run_episodes(Scripted(reply), wells, make_env=lambda _: Well(kind), **options))
 
 
