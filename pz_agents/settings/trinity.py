@@ -18,25 +18,13 @@ from typing import Any
 from pz_agents.algorithms import imitates, load_algorithm
 from pz_agents.config import accepted_names
 from pz_agents.config.files import shorten
+from pz_agents.settings.presets import read_table
 
 _INPUT = "buffer.explorer_input."
 _TASKS = _INPUT + "taskset."
 _LOSS = "algorithm.policy_loss_fn"
 _VARIABLE = re.compile(r"\$\{oc\.env:([^,}]+),?([^}]*)\}")
 _MAX_KEYS_SHOWN = 40
-
-_ALGORITHMS = {
-    **{name: name for name in ("grpo", "ppo", "opmd", "raft", "cispo", "sft")},
-    "opmd_reweight_adv": "opmd-reweight",
-}
-_SIMILAR_ALGORITHMS = {
-    "grpo_reweight_adv": ("grpo", "advantages are not reweighted"),
-    "multi_step_grpo": ("grpo", "an episode is one row, not one for each turn"),
-    "step_opmd": ("opmd", "an episode is one row, not one for each turn"),
-    "step_opmd_reweight_adv": ("opmd-reweight", "an episode is one row, not one for each turn"),
-}
-_LOSSES = {"grpo": "ppo", "ppo": "ppo", "opmd": "opmd", "opmd-reweight": "opmd", "raft": "sft"}
-"""The `policy_loss_fn` that Trinity takes for each algorithm unless the file names another."""
 
 _GAMES = {name: name for name in ("alfworld", "webshop", "scienceworld", "countdown")}
 _GAMES["sciworld"] = "scienceworld"
@@ -48,33 +36,6 @@ _KNOWN_WORKFLOW = re.compile(
     r"(_w_o_credit)?_workflow"
 )
 
-_WITHOUT_EFFECT = (
-    *("project", "name", "group", "checkpoint_root_dir", "cluster.*", "log.*", "monitor.*"),
-    *("explorer.runner_*", "explorer.max_*", "explorer.env_vars.*", "explorer.bench_*"),
-    *("*.enable_chunked_prefill", "*.enable_prefix_caching", "*.enable_openai_api"),
-    *("*.enable_history", "*.enforce_eager", "*.engine_type", "*.tensor_parallel_size"),
-    *("explorer.rollout_model.gpu_memory_utilization", "explorer.rollout_model.dtype"),
-    *("synchronizer.sync_method", "synchronizer.sync_style", "synchronizer.sync_timeout"),
-    *("trainer.trainer_type", "trainer.ulysses_*", "trainer.use_dynamic_bsz", "*_ckpt_to_keep"),
-    *("*.storage_type", "*.experience_buffer.name", "*.experience_buffer.path", "*.logprobs"),
-    *("*.enable_progress_bar", "model.max_model_len"),
-)
-"""Patterns of keys that name things or place processes."""
-
-_AS_HERE = {
-    "mode": "both",
-    "synchronizer.sync_interval": 1,
-    "synchronizer.sync_offset": 0,
-    "algorithm.kl_penalty_fn": "none",
-    "algorithm.entropy_loss_fn": "default",
-    "algorithm.optimizer.warmup_style": "constant",
-    "algorithm.optimizer.lr_warmup_steps_ratio": 0,
-    "buffer.trainer_input.experience_buffer.replay_buffer.enable": False,
-    _TASKS + "rollout_args.top_p": 1,
-    _TASKS + "split": "train",
-}
-"""Keys with the value at which Trinity does what pz does."""
-
 
 def explain_trinity_file(file: Mapping[str, Any]) -> str:
     """Return what is left out of a Trinity file and, last, the command for the rest."""
@@ -85,7 +46,7 @@ class _Translation:
     """Takes a file's keys one by one and builds the command; the keys that remain are left out."""
 
     def __init__(self, file: Mapping[str, Any]) -> None:
-        self.keys = dict(_flatten(file))
+        self.keys, self.table = dict(_flatten(file)), read_table("trinity")
         self.presets = ["none", "study"]
         self.flags: dict[str, Any] = {}
         self.settings: dict[str, Any] = {}
@@ -115,8 +76,8 @@ class _Translation:
         self.differences += [
             f"`{shorten(key)}` ({shorten(str(value), 60)})"
             for key, value in self.keys.items()
-            if _AS_HERE.get(key) != value
-            and not any(fnmatchcase(key, pattern) for pattern in _WITHOUT_EFFECT)
+            if self.table["as_here"].get(key) != value
+            and not any(fnmatchcase(key, pattern) for pattern in self.table["without_effect"])
         ][:_MAX_KEYS_SHOWN]
         words = ["pz-agents", "train", "--preset", ",".join(self.presets), "--algorithm", algorithm]
         for name, value in self.flags.items():
@@ -132,15 +93,13 @@ class _Translation:
     def choose_algorithm(self) -> str:
         """Return our name of the algorithm. Trinity has a type, a loss and a workflow."""
         kind = str(self.take("algorithm.algorithm_type") or "grpo")
-        algorithm = _ALGORITHMS.get(kind, "")
-        if kind in _SIMILAR_ALGORITHMS:
-            algorithm, difference = _SIMILAR_ALGORITHMS[kind]
-            self.differences.append(f"`algorithm_type` {kind}: {difference}")
-        if not algorithm:
+        if (known := self.table["algorithms"].get(kind)) is None:
             self.missing.append(f"it has no algorithm `{shorten(kind)}`")
             return ""
-        loss = self.keys.get(_LOSS)
-        if loss == _LOSSES.get(algorithm, algorithm):
+        if "difference" in known:
+            self.differences.append(f"`algorithm_type` {kind}: {known['difference']}")
+        algorithm: str = known["name"]
+        if (loss := self.keys.get(_LOSS)) == known["loss"]:
             self.take(_LOSS)
         elif loss in ("gspo", "cispo") and algorithm == "grpo":
             algorithm = self.take(_LOSS)
