@@ -68,7 +68,7 @@ def test_the_weight_with_the_best_returns_is_found(best):
     ids=["text", "reader"],
 )
 def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
-    given = SMALL | given | {"model": "tiny", "episodes_per_step": 6}
+    given = SMALL | given | {"model": "tiny", "episodes_per_step": 6, "verdict_episodes": 0}
     whole = train(settings_of(given), tmp_path / "whole")
     judged = settings_of(given | {"verdict_episodes": 5})
     with pytest.raises(KeyboardInterrupt):
