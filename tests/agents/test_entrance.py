@@ -102,7 +102,7 @@ def test_a_run_takes_rows_and_a_list_of_one_reward_function(tmp_path):
 
 
 def test_a_preset_of_another_algorithm_is_refused_with_its_owners(tmp_path):
-    with pytest.raises(ConfigError, match="have it are unizero and priorzero"):
+    with pytest.raises(ConfigError, match="have it are unizero, priorzero, priorzero-ppo;"):
         pz_agents.train(env="pz/Countdown-v0", preset="exploring", out=tmp_path)
 
 
