@@ -76,6 +76,7 @@ def test_the_world_model_learns_to_predict_new_steps_and_is_searched(tmp_path, s
 @pytest.mark.quick
 def test_a_stopped_run_resumes_to_the_same_bytes(game, tmp_path):
     values = {**PLANNER, **game, "steps": 3, "episodes_per_step": 12, "updates": 3}
+    values["verdict_episodes"] = 0
     searched = {
         "expansions": 4,
         "tuning": {"confidence": 0},
