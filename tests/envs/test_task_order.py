@@ -39,7 +39,7 @@ def sokoban(folder: Path) -> dict[str, Any]:
 
 
 def webshop(folder: Path) -> dict[str, Any]:
-    return {"num_products": 100}
+    return {"source": "builtin", "num_products": 100}
 
 
 def alfworld(folder: Path) -> dict[str, Any]:

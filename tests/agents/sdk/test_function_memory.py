@@ -8,6 +8,7 @@ from pz_agents import load_agent, load_model, play_held_out
 from pz_agents.rollout import Limits
 from pz_agents.sdk import check_agent
 from pz_agents.sdk.trainee import load_trainee
+from pz_envs.catalog import find
 
 LINE = "pz/NumberLine-v0"
 STEPS = []
@@ -98,5 +99,5 @@ def test_asynchronous_function_plays():
 
 
 def test_held_out_play_has_the_games_turn_limit():
-    (episode,) = play_held_out(make_closure(), LINE, 1, env_kwargs={"max_position": 99})
-    assert (len(episode.steps), episode.truncated) == (10, "turns")
+    (episode,) = play_held_out(make_closure(), "pz/Sokoban-v0", 1)
+    assert (len(episode.steps), episode.truncated) == (find("pz/Sokoban-v0").max_turns, "turns")

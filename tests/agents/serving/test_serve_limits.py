@@ -93,14 +93,16 @@ def test_a_gateways_key_does_not_hide_the_bearer_token():
         assert send(server, CHAT, chat("?"), **keys)[0] == 200
 
 
-@pytest.mark.parametrize(("key", "warns"), [(None, True), ("secret", False)])
-def test_beyond_loopback_a_server_without_a_key_warns(key, warns, caplog, monkeypatch):
+@pytest.mark.parametrize("key", [None, "secret"])
+def test_beyond_loopback_a_server_demands_a_key(key, monkeypatch):
     from pz_envs.web import WebServer
 
     # The test itself listens on loopback alone.
     monkeypatch.setattr("pz_agents.serving.server.WebServer", lambda app, **_: WebServer(app))
-    with ModelServer(ScriptedModel(["north"]), host="0.0.0.0", key=key):
-        assert ("--token" in caplog.text) == warns
+    with ModelServer(ScriptedModel(["north"]), host="0.0.0.0", key=key) as server:
+        assert key in (None, server.key)
+        assert send(server, CHAT, chat("?"))[0] == 401
+        assert send(server, CHAT, chat("?"), Authorization=f"Bearer {server.key}")[0] == 200
 
 
 @pytest.mark.parametrize(("name", "status"), [("runs/mine", 200), ("policy", 200), ("other", 404)])
