@@ -34,6 +34,7 @@ def is_pz_module(name: str) -> bool:
     return name.partition(".")[0] in ("pz_envs", "pz_agents", "pz_bench")
 
 
+@functools.cache  # a run asks this of thousands of modules, several times
 def is_library_file(file: str) -> bool:
     """Return whether a source file belongs to Python or to an installed package."""
     if file.startswith("<"):

@@ -19,7 +19,7 @@ from pz_agents.training.verdict import count_verdict_episodes, judge
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 
-pytestmark = pytest.mark.usefixtures("no_plots")
+pytestmark = [pytest.mark.usefixtures("no_plots"), pytest.mark.timeout(120)]
 
 GAME = f"{__name__}:Corridor"
 RUN = {"env": GAME, "steps": 3, "max_turns": 4, "eval_episodes": 0, "verdict_episodes": 6}
