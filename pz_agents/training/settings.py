@@ -171,6 +171,8 @@ class RunSettings(Settings):
     def _read_values(cls, values: Any, info: pydantic.ValidationInfo) -> Any:
         if not isinstance(values, Mapping):
             return values
+        values = dict(values)
+        check_format(values.pop(FORMAT_KEY, None), "the configuration")  # config.json has it
         if info.context != _RESOLVED and not values.keys() >= IN_EVERY_STORED_RUN:
             values = cls._read_given(values)
             if values.get("preset") not in (None, "", "none"):
