@@ -162,6 +162,8 @@ def write_snapshots(release):
     unpack("envs-bd5dc47.tar.xz")
     cases = json.loads(Path("snapshots.json").read_text())
     for case in cases:
+        if case["env"] == "pz/WebShop-v0":  # the tests run without the published shop
+            case["kwargs"].setdefault("source", "builtin")
         env = gymnasium.make(case["env"], **case["kwargs"])
         case["observation"] = env.reset(seed=1)[0]
         case["snapshot"] = base64.b64encode(env.snapshot()).decode()

@@ -60,7 +60,10 @@ def test_a_planner_plays_as_it_did_and_goes_on_with_its_optimizer(name):
 
     before = read_metrics(run / "metrics.jsonl")
     updates = count_updates(torch.load(run / "checkpoints/step_000002/learner.pt"))
-    train(settings_of(stored["settings"] | {"steps": 3}), run, resume="must")
+    given = stored["settings"] | {"steps": 3}
+    if given.pop("preset", None) == "auto":  # the upgrade step for this command
+        given |= {"algorithm": "planner", "warm_start": "none"}
+    train(settings_of(given), run, resume="must")
     *kept, added = read_metrics(run / "metrics.jsonl")
     assert (kept, added["step"], added["train/memory"]) == (before, 3, name == "memory")
     assert added["env_steps"] > kept[-1]["env_steps"]
