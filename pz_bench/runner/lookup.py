@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import os
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -147,7 +148,9 @@ class Lookup:
                 return True
             stored = write_out(cell.spec, cell.identity)
             is_given = is_equivalent(cell.given, given)
-            unnamed = (_STREAK_LIMITS & spec._filled.limits.keys()) - cell.given.keys()
+            unnamed = set(_STREAK_LIMITS & spec._filled.limits.keys()) - cell.given.keys()
+            if os.path.basename(stored["algorithm"]) == written["algorithm"]:
+                unnamed.add("algorithm")  # the same file, named by a relative path
             stored |= {name: written[name] for name in unnamed}
             is_same = is_equivalent(stored, written) or (is_given and not _is_edited(cell, spec))
             return is_same and cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)

@@ -18,7 +18,7 @@ from stored_samples import list_formats
 
 from pz_agents.acting import policy_files
 from pz_agents.acting.actor import BaseActor
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import find_trainer, load_trainer
 from pz_agents.config.origins import DEFAULT
 from pz_agents.settings.earlier_runs import read_settings
 from pz_agents.settings.given import read_config
@@ -101,7 +101,7 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
     run = unpack(release, name)
     settings, before = longer(run), read_metrics(run / "metrics.jsonl")
     Path("again").mkdir()
-    with closing(load_trainer(settings.algorithm)(settings, run, run / LAST)) as trainer:
+    with closing(find_trainer(settings)(settings, run, run / LAST)) as trainer:
         trainer.save(Path("again"))
     assert learned(Path("again")) == learned(run / LAST)
 
