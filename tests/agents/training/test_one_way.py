@@ -54,6 +54,8 @@ def draw(rng):
         values["preset"] = "smoke" if values["algorithm"] == "planner" else "quick"
         if values["algorithm"] == "priorzero":
             optional |= {"model": ["mini"], "learner": [{"discount": 0.5, "td_steps": 2}]}
+            if values["env"] == SUMS:  # the bundled prior gets easy tasks, but not in a matrix
+                values["model"] = "mini"
     else:
         values["algorithm"] = rng.choice(["grpo", "dapo", "ppo", "sft", "gigpo"])
         values["model"] = rng.choice(["tiny", "mini", "mini-shop"])
