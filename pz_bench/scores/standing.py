@@ -57,7 +57,7 @@ def find_changes(cell: CellResult, game: Game) -> Changes:
             played[key], wanted[key] = trained.get(key, "null"), value
         if cell.spec.train.get("agent", TEMPLATED) != TEMPLATED:
             played["train.agent"] = trained["train.agent"]
-    ignored = tuple(f"env_kwargs.{name}" for name in (*game.files, *_OF_ENGINE))
+    ignored = ("train.preset", *(f"env_kwargs.{name}" for name in (*game.files, *_OF_ENGINE)))
     changes = Changes([], list_changed_fields([cell]))
     for key in sorted(played.keys() | wanted.keys()):
         if played.get(key) == wanted.get(key) or key in ignored:

@@ -45,7 +45,7 @@ def test_grid_rows_fit_the_model_and_play_alike(model, env):
     assert first["template"] == "native"
     assert others == [first] * 6
     runs = [training_settings(spec) for spec in cells if spec.model and spec.trains]
-    assert {(run.lora_rank, run.learning_rate) for run in runs} == {(16, 1e-4)}
+    assert {(run.lora_rank, run.learning_rate) for run in runs} == {(0, 1e-5)}
     priors = [training_settings(spec).language for spec in cells if "prior" in spec.algorithm]
     assert {prior.template for prior in priors} == {"native"}
     if not first["choose"]:

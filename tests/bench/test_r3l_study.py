@@ -22,7 +22,7 @@ SCIENCE = "r3l-study,r3l-scienceworld,qwen2.5-1.5b,8x80gb-1.5b"
 def test_the_guides_presets_are_the_cells_of_the_matrix():
     for cell in (cell for cell in expand(load_matrix("r3l")) if cell.trains):
         size = "7b" if "7B" in cell.model else "1.5b"
-        names = f"r3l-study,r3l-{find(cell.env).family},{cell.algorithm},qwen2.5-{size}"
+        names = f"none,r3l-study,r3l-{find(cell.env).family},{cell.algorithm},qwen2.5-{size}"
         run = settings_of({"preset": f"{names},8x80gb-{size}"})
         assert run.resolved() | {"preset": ""} == training_settings(cell).resolved() | {
             "preset": ""
