@@ -87,7 +87,7 @@ def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
     """Return pz's best algorithm for what is named, and the reason."""
     if before := read_run_settings(str(known["start_from"])) if known.get("start_from") else None:
         return before["algorithm"], "that of the run which it starts from"
-    names = set(split_names(known.get("preset"))) - {RECOMMENDED}
+    names = [name for name in split_names(known.get("preset")) if name != RECOMMENDED]
     of_rl = {"preset": ",".join(name for name in names if name in list_names("grpo"))}
     known = merge_sources([*list_presets(of_rl, "grpo"), Source(USER, known)]).values
     if "algorithm" in known:
@@ -102,7 +102,7 @@ def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
         best = "priorzero", "every episode is the same game"
     elif _always_lists(games):
         best = "planner", "the game has new tasks, and lists its commands"
-    if not names <= set(list_names(best[0])) and names <= set(list_names("grpo")):
+    if set(names) - set(list_names(best[0])) and set(names) <= set(list_names("grpo")):
         return "grpo", "the presets are for a language model"
     return best
 
