@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import threading
 import time
 
 import pytest
@@ -62,10 +63,14 @@ def settings_for(method, **changes):
 
 @pytest.fixture
 def clock(monkeypatch):
-    """Return a function that lets so many seconds pass at once."""
-    real, passed = time.monotonic, []
-    monkeypatch.setattr(time, "monotonic", lambda: real() + sum(passed))
-    return passed.append
+    """Return a function that lets so many seconds pass at once, in this thread.
+
+    Another test's server would sleep for as long when the clock goes back.
+    """
+    real, here = time.monotonic, threading.local()
+    here.passed = []
+    monkeypatch.setattr(time, "monotonic", lambda: real() + sum(getattr(here, "passed", ())))
+    return here.passed.append
 
 
 def test_budget_ends_run_which_trains_on_to_the_same_bytes(tmp_path, clock):
