@@ -24,7 +24,7 @@ from tests.support.chat_prior import ChatPrior, small_run
 
 LINE = "pz/NumberLine-v0"
 MARKUP = "<img src=x onerror=alert(1)></script>"
-SIZES = {"planner": {"steps": 4}, "unizero": {"preset": "smoke"}}
+SIZES = {"planner": {"steps": 4, "warm_start": "none"}, "unizero": {"preset": "smoke"}}
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_plots")]
 
