@@ -355,7 +355,7 @@ def _begins_anew(out: Path, steps: int) -> bool:
 
 @app.command(
     **_help(
-        "Print the memory and the time that a training run takes.",
+        "Print the memory that a training run takes.",
         "plan --preset study,qwen2.5-7b,8x80gb-7b --env pz/ALFWorld-v0 --gpus 8x80",
     )
 )

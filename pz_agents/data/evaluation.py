@@ -7,7 +7,6 @@ has seen the rows that are scored.
 from __future__ import annotations
 
 import contextlib
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,8 +17,7 @@ from pz_agents.data.layouts import WholeChatError
 from pz_agents.data.mixture import Mixture
 from pz_agents.data.own_files import describe_selection
 from pz_agents.data.table import Purpose, has_rows_with, select_rows
-from pz_agents.migrate import upgrade_settings
-from pz_envs._formats import FORMAT_KEY
+from pz_agents.policy_records.runs import read_run
 from pz_envs._records.splits import check_split
 from pz_envs.errors import DataError
 
@@ -91,21 +89,6 @@ def find_stored_reading(
 def _list_held_out(path: str, arguments: Mapping[str, Any]) -> list[bytes]:
     selection = select_rows(make_source({**arguments, "path": path}), "test")[1]
     return [entry.packed for entry in selection.items]
-
-
-def read_run(model: str | None) -> Mapping[str, Any]:
-    """Return the settings of the run that wrote ``model``; empty for any other model."""
-    folder = Path((model or "").partition("?")[0]).expanduser()
-    if model is None or not folder.is_dir():
-        return {}
-    for run in (folder, *folder.resolve().parents[:3]):  # RUN, RUN/policy or a checkpoint's policy
-        try:
-            settings = json.loads((run / "config.json").read_bytes())
-        except (OSError, ValueError):
-            continue
-        if isinstance(settings, dict) and "algorithm" in settings:
-            return upgrade_settings(settings, settings.get(FORMAT_KEY))
-    return {}
 
 
 def _trains_on_all(entry: Mapping[str, Any], path: str) -> bool:

@@ -59,13 +59,7 @@ def evaluate(
     agent: Annotated[
         str, typer.Option(help="Who plays, e.g. a run's folder; see `pz-agents agents`.")
     ] = "zeroshot",
-    model: Annotated[
-        str,
-        typer.Option(
-            help=f"{MODEL_HELP} For agents that need one. "
-            "A pretrained chat model plays best with --set template=native."
-        ),
-    ] = "tiny",
+    model: Annotated[str, typer.Option(help=f"{MODEL_HELP} For agents that need one.")] = "tiny",
     episodes: Annotated[
         str | None,
         typer.Option(

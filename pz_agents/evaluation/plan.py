@@ -14,12 +14,12 @@ from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.data.evaluation import find_stored_reading, read_run
+from pz_agents.data.evaluation import find_stored_reading
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import holds_model
 from pz_agents.policy_records.evaluation import evaluation_of_settings
 from pz_agents.policy_records.play import PlayRecord, read_play_record, read_player_record
-from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.policy_records.runs import read_run, read_run_settings
 from pz_agents.rollout.evaluation import Evaluation, list_differences
 from pz_agents.sdk.arguments import PLAY_SETTINGS, list_parameters, select_play_settings
 from pz_agents.sdk.loading import BUILT_IN, complete_name, is_program, load_object, needs_model

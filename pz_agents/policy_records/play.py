@@ -8,7 +8,6 @@ releases get theirs from ``config.json``. Reading a record loads no model and ru
 from __future__ import annotations
 
 import contextlib
-import functools
 import itertools
 import json
 import os
@@ -22,12 +21,13 @@ import pydantic
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import ModelError
-from pz_agents.migrate import upgrade_play_record, upgrade_settings, upgrade_template
+from pz_agents.migrate import upgrade_play_record, upgrade_template
 from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder, read_own_template
 from pz_agents.models._choices import read_choose
 from pz_agents.models._specs import SPECIALISTS
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
+from pz_agents.policy_records.runs import read_own_settings
 from pz_agents.sdk.object_names import is_stored_object
 from pz_agents.sdk.sources import source_hash
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
@@ -326,13 +326,8 @@ def _read_file(path: Path) -> PlayRecord:
 
 def read_run_record(folder: str | Path) -> PlayRecord:
     """Return the record that follows from the settings in a run's, or a checkpoint's, folder."""
-    config = Path(folder).expanduser() / "config.json"
-    settings = read_config(config) if config.is_file() else {}
-    if "algorithm" not in settings:
+    if not (settings := read_own_settings(Path(folder).expanduser())):
         return PlayRecord()
-    read_template = functools.partial(read_own_template, str(settings.get("model")))
-    settings = upgrade_template(settings, settings.get(FORMAT_KEY), read_template)
-    settings = upgrade_settings(settings, settings.get(FORMAT_KEY))
     is_built_in = settings["algorithm"] in ALGORITHMS  # a user's file is not run
     return record_of_settings(settings if is_built_in else {**settings, "algorithm": ""})
 

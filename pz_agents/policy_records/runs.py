@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from pz_agents.errors import WrongModelError
 from pz_agents.migrate import upgrade_settings, upgrade_template
 from pz_agents.models import read_own_template
 from pz_agents.models.files.folders import read_config
@@ -25,15 +26,27 @@ def read_run_settings(folder: str | Path) -> dict[str, Any] | None:
     path = Path(os.path.expanduser(folder))
     above = [path.parent] if path.name == "policy" else []
     is_checkpoint = path.parent.name == "checkpoints"
-    for place in (path, path / "policy", *above, *[path.parent.parent] * is_checkpoint):
-        if str(folder) and os.path.isfile(place / "config.json"):
-            settings = read_config(place / "config.json")
-            if isinstance(settings.get("algorithm"), str):
-                return _upgrade(settings)
-    return None
+    places = (path, path / "policy", *above, *[path.parent.parent] * is_checkpoint)
+    return next(filter(None, map(read_own_settings, places)), None) if str(folder) else None
 
 
-def _upgrade(saved: Mapping[str, Any]) -> dict[str, Any]:
+def read_run(model: str | None) -> dict[str, Any]:
+    """Return the settings of the run that wrote ``model``; empty for any other model."""
+    folder = Path((model or "").partition("?")[0]).expanduser()
+    if model is None or not folder.is_dir():
+        return {}
+    for run in (folder, *folder.resolve().parents[:3]):  # RUN, RUN/policy or a checkpoint's policy
+        with contextlib.suppress(WrongModelError):
+            if settings := read_own_settings(run):
+                return settings
+    return {}
+
+
+def read_own_settings(folder: Path) -> dict[str, Any]:
+    """Return a run's settings from the ``config.json`` in ``folder``; empty if it has none."""
+    saved = read_config(folder / "config.json") if os.path.isfile(folder / "config.json") else {}
+    if not isinstance(saved.get("algorithm"), str):
+        return {}
     version = saved.get(FORMAT_KEY)
     values = upgrade_settings(saved, version)
     return upgrade_template(values, version, lambda: read_own_template(str(values.get("model"))))

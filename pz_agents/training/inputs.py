@@ -199,17 +199,18 @@ def _relative_paths(settings: Any) -> list[str]:
 
 def _texts(settings: Any, *, with_free: bool = False) -> Iterator[tuple[str, str]]:
     """Yield each text among the settings that weights depend on, with its dotted name."""
-
-    def walk(name: str, value: Any) -> Iterator[tuple[str, str]]:
-        if isinstance(value, str) and value:
-            yield name, value
-        elif isinstance(value, Mapping | list):
-            for key, part in value.items() if isinstance(value, Mapping) else enumerate(value):
-                yield from walk(f"{name}.{key}", part)
-
     for name, value in settings.resolved().items():
         if with_free or name not in settings.free:
-            yield from walk(name, value)
+            yield from walk_texts(value, name)
+
+
+def walk_texts(value: Any, name: str = "") -> Iterator[tuple[str, str]]:
+    """Yield each text in ``value``, at any depth, with its dotted name below ``name``."""
+    if isinstance(value, str) and value:
+        yield name, value
+    elif isinstance(value, Mapping | list | tuple):
+        for key, part in value.items() if isinstance(value, Mapping) else enumerate(value):
+            yield from walk_texts(part, f"{name}.{key}")
 
 
 def _hash_setting(setting: str, text: str) -> Iterator[tuple[str, _Input]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,7 @@ from pz_agents.models import is_hub_id
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.sdk._external import command_prefix, command_words
-from pz_agents.training.inputs import find_working_folder
+from pz_agents.training.inputs import find_working_folder, walk_texts
 from pz_envs.errors import ConfigError, PzError
 
 
@@ -56,7 +56,7 @@ def check_stored_code(run: Path, given: Any) -> None:
     top = find_run_folder(os.path.realpath(run.expanduser()))
     stored = [text for file in _list_setting_files(top) for text in _read_texts(file)]
     homes = (Path(), find_working_folder(top) or Path())
-    named = {file for text in _list_texts(given) for file in _list_code(text, homes)}
+    named = {file for _, text in walk_texts(given) for file in _list_code(text, homes)}
     for text in stored:
         for file in _list_code(text, homes):
             if file.is_relative_to(top) and file not in named:
@@ -74,17 +74,9 @@ def _list_setting_files(run: Path) -> Iterator[Path]:
 
 def _read_texts(file: Path) -> list[str]:
     try:
-        return list(_list_texts(json.loads(file.read_bytes())))
+        return [text for _, text in walk_texts(json.loads(file.read_bytes()))]
     except (OSError, ValueError):  # whatever reads the settings reports it
         return []
-
-
-def _list_texts(value: Any) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, Mapping | list | tuple):
-        for part in value.values() if isinstance(value, Mapping) else value:
-            yield from _list_texts(part)
 
 
 def _list_code(text: str, homes: Sequence[Path]) -> set[Path]:

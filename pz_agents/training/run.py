@@ -155,28 +155,25 @@ def train_with(
     commits = find_stored_commits(folder, resume, getattr(settings, "start_from", None))
     if parts:  # such as a script's own trainer, which pz has not loaded by name
         expect_users_code()
-    with start_clock(), meter_run(folder), record_files(), keep_commits(commits):
-        return _train_metered(settings, folder, resume, on_progress, parts, plays_ahead)
-
-
-def _train_metered(
-    settings: RunSettings,
-    folder: Path,
-    resume: str,
-    on_progress: OnProgress | None,
-    parts: Mapping[str, Any],
-    plays_ahead: bool,
-) -> PolicyPath:
-    settings = keep_stored_values(settings, folder, resume)
-    if settings.minutes == 0 and not checkpoint.candidates(folder, resume):
-        raise ConfigError(f"`minutes=0` ends a stopped run, and {folder} has no saved step")
-    trainer = find_trainer(settings)
-    trainer.check_folder(settings, folder, resume, **parts)
-    _check_resume(settings, folder, resume)
-    if resume != "auto" or not checkpoint.has_ended(folder, settings.steps):
-        for model in list_models(settings):  # once, before any worker starts
-            fetch_model(model)
-    with _alone_in(folder), pin_algorithm(settings.algorithm), contextlib.ExitStack() as stack:
+    with (
+        start_clock(),
+        meter_run(folder),
+        record_files(),
+        keep_commits(commits),
+        contextlib.ExitStack() as stack,
+    ):
+        settings = keep_stored_values(settings, folder, resume)
+        if settings.minutes == 0 and not checkpoint.candidates(folder, resume):
+            raise ConfigError(f"`minutes=0` ends a stopped run, and {folder} has no saved step")
+        trainer = find_trainer(settings)
+        trainer.check_folder(settings, folder, resume, **parts)
+        _check_resume(settings, folder, resume)
+        if resume != "auto" or not checkpoint.has_ended(folder, settings.steps):
+            for model in list_models(settings):  # once, before any worker starts
+                fetch_model(model)
+        folder.mkdir(parents=True, exist_ok=True)
+        stack.callback(os.close, take_lock(folder / LOCK, folder, "that trains"))
+        stack.enter_context(pin_algorithm(settings.algorithm))
         if torch := sys.modules.get("torch"):  # a trainer sets `threads`, which is 1 by default
             stack.callback(torch.set_num_threads, torch.get_num_threads())
         stack.enter_context(keep_commits(list_commits(list_models(settings))))
@@ -221,17 +218,6 @@ def _check_resume(settings: RunSettings, folder: Path, resume: str) -> None:
                 raise
         else:
             return
-
-
-@contextlib.contextmanager
-def _alone_in(folder: Path) -> Iterator[None]:
-    """Hold the run's lock, so that no other process trains in the folder."""
-    folder.mkdir(parents=True, exist_ok=True)
-    lock = take_lock(folder / LOCK, folder, "that trains")
-    try:
-        yield
-    finally:
-        os.close(lock)
 
 
 @contextlib.contextmanager
@@ -342,7 +328,8 @@ def _write_policy(kind: type[Trainer], folder: Path, newest: Path | None) -> Non
         raise InfraError(f"the last checkpoint in {folder / 'checkpoints'} has gone; run again")
     copy = partial(kind.copy_policy, newest)
     checkpoint.write_folder(folder / "policy", copy, step=checkpoint.step_of(newest))
-    _draw(folder)
+    if draws_plots.get():
+        plot_metrics(read_metrics(folder / "metrics.jsonl"), folder / "training_metrics")
 
 
 def _take_steps(
@@ -401,8 +388,3 @@ def _warn_of_changes(inputs: Inputs, resumed: Path, result: str) -> None:
             changes,
             result,
         )
-
-
-def _draw(folder: Path) -> None:
-    if draws_plots.get():
-        plot_metrics(read_metrics(folder / "metrics.jsonl"), folder / "training_metrics")

@@ -492,7 +492,7 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     get it too."""
 
     reward_model: str = ""
-    """A model that scores conversations (a sequence classifier with one label); clipped to 10."""
+    """A model that scores conversations (a sequence classifier with one label)."""
 
     env_reward: float | None = None
     """Weight of the environment's own reward beside `reward_function` and `reward_model`; None:

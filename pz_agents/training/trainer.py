@@ -44,9 +44,6 @@ class Trainer:
     KEEPS_REPLIES: ClassVar[bool] = False
     """Whether the logged replies of API models stay after an error in a user's code."""
 
-    STOP_REASON: ClassVar[str] = "the run has converged (`stop_early=false` goes on)"
-    """What the user is told when ``has_converged`` ends a run."""
-
     def __init__(self, settings: Any, folder: Path, resumed: Path | None, **parts: Any) -> None:
         raise NotImplementedError
 
@@ -188,7 +185,7 @@ class Trainer:
 
     def explain_stop(self) -> str:
         """Return that reason in words."""
-        return self.STOP_REASON
+        return "the run has converged (`stop_early=false` goes on)"
 
     def is_warm_start_cut(self) -> bool:
         """Return whether its limit has frozen a warm start that should learn on."""

@@ -14,8 +14,8 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.data.evaluation import read_run
 from pz_agents.evaluation.plan import Policy, plan_evaluation, select_decoding
+from pz_agents.policy_records.runs import read_run
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.sdk.arguments import PLAY_SETTINGS
 from pz_agents.training.verdict import count_verdict_episodes

@@ -127,7 +127,7 @@ MIGRATION_IMPORTERS = {
         pz_agents/migrate.py pz_envs/alfworld/env.py pz_envs/datasets.py pz_envs/webshop/env.py
     """,
     "pz_agents.migrate": """
-        pz_agents/acting/warm_start/phase.py pz_agents/data/evaluation.py
+        pz_agents/acting/warm_start/phase.py
         pz_agents/planner/policy.py pz_agents/policy_records/play.py
         pz_agents/policy_records/runs.py
         pz_agents/priorzero/language.py pz_agents/priorzero/ppo/learner.py
