@@ -99,7 +99,7 @@ def test_by_default_a_rising_number_stays_in_the_place_with_one_warning(caplog):
 def test_a_game_with_a_move_counter_has_few_places_and_its_policy_wins(tmp_path, seed, expect):
     env = f"{__name__}:Timed"
     sizes = {"steps": 2, "turns_per_step": 200, "max_turns": 15, "verdict_episodes": 0}
-    sizes["frontier"] = {"ignore_counters": True}
+    sizes["frontier"] = {"ignore_counters": True, "grow_to": 0}
     policy = pz_agents.train(algorithm="go-explore", env=env, out=tmp_path, seed=seed, **sizes)
     first, last = (line["frontier/places"] for line in read_metrics(tmp_path / "metrics.jsonl"))
     assert first == last <= 5 + 2 * 15  # the first two episodes did not know of the counter
@@ -155,6 +155,7 @@ def test_random_play_and_evaluation_share_their_environments(tmp_path, monkeypat
 
     monkeypatch.setattr(Road, "_start", note)
     sizes = {"steps": 1, "turns_per_step": 5, "max_turns": 5, "slots": 1, "verdict_episodes": 3}
+    sizes["preset"] = "none"  # the default would probe the game in an environment of its own
     pz_agents.train(
         algorithm="go-explore", env=f"{__name__}:Road", out=tmp_path, plan=False, **sizes
     )
