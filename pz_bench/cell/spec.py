@@ -340,9 +340,7 @@ class Spec(CellSettings):
     @property
     def _shown_player(self) -> str:
         """The method with its model and presets."""
-        return self._who(self.method, self._other_presets)
-
-    def _who(self, name: str, presets: str | None) -> str:
+        name, presets = self.method, self._other_presets
         model = f" {short_model(self._named_model)}" if self._named_model else ""
         has_presets = presets and self.algorithm in algorithms.TRAINERS
         return f"{name}{model} ({presets})" if has_presets else f"{name}{model}"

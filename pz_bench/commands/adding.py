@@ -108,11 +108,10 @@ def choose_row(
 
     def select(columns: Sequence[Column], row_label: str = "") -> Selection:
         rows = [make_row(column, row_label) for column in columns]
+        matrix = {"name": suite.name, "title": suite.title, "rows": rows}
         selection = read_options(
-            matrix={"name": suite.name, "title": suite.title, "rows": rows}, agents=None, envs=None,
-            data=None, episodes=None, models=None, seeds=seeds, overrides=overrides, suite=None,
-            prices=prices, max_usd=max_usd,
-        )  # fmt: skip
+            matrix=matrix, seeds=seeds, overrides=overrides, prices=prices, max_usd=max_usd
+        )
         return replace(selection, by_hand=True, joins_published=True)
 
     columns = published_table.list_columns(runs, suite)
@@ -167,10 +166,7 @@ def find_prompting(table: str, model: str | None) -> dict[str, dict[str, Any]]:
     """Return the ``agent_kwargs`` that a built-in table's matrix gives a model, by environment."""
     if model is None or find_published_store(table) is None:
         return {}
-    selection = read_options(
-        matrix=table, agents=None, envs=None, data=None, episodes=None, models=[model], seeds="0",
-        overrides=None, suite=None, prices=None,
-    )  # fmt: skip
+    selection = read_options(matrix=table, models=[model], seeds="0")
     rows = tuple(
         row.model_copy(update={"algorithms": (scores.STARTING_POINT,)})
         for row in selection.matrix.rows

@@ -10,20 +10,13 @@ from pz_agents.models.prices import find_unused, price_of, sum_usd, without_addr
 from pz_agents.rollout.overlap import SLOW_AGENT
 from pz_agents.sdk.changes import CHANGED, STATE_CHANGED
 from pz_agents.sdk.sharing import SHARED
-from pz_agents.training.spending import read_bill
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import Matrix
-from pz_bench.runner.allowance import api_models, bill_others
+from pz_bench.runner.allowance import api_models, list_bills
 from pz_bench.runner.job import Job
-from pz_bench.store.spending import read_spending
 
 _OF_AGENTS = (CHANGED, STATE_CHANGED, SHARED, SLOW_AGENT)
-
-
-def uses_api(job: Job) -> bool:
-    """Return whether one of a cell's models is behind an OpenAI-compatible server."""
-    return bool(api_models(job.spec))
 
 
 def list_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
@@ -49,12 +42,9 @@ def list_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
 def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterator[str]:
     """Yield a line on what API models have billed for ``jobs``, in this and in earlier runs."""
     billed = []
-    for job in {job.id: job for job in jobs if job.spec.trains or uses_api(job)}.values():
-        folder = store.cell_folder(runs, job.id)
-        billed += read_bill(folder / store.TRAIN).list_costs(matrix.prices)
-        billed += bill_others(folder, job.spec, matrix.prices)
-        if spending := read_spending(folder):
-            billed.append((spending, price_of(job.spec.model, matrix.prices)))
+    for job in {job.id: job for job in jobs if job.spec.trains or api_models(job.spec)}.values():
+        folder, price = store.cell_folder(runs, job.id), price_of(job.spec.model, matrix.prices)
+        billed += list_bills(folder, job.spec, price, matrix.prices)
     if billed:
         total = sum_spending(spending for spending, _ in billed)
         usd = sum_usd(billed)
@@ -72,7 +62,7 @@ def list_warnings(runs: Path, jobs: Sequence[Job]) -> list[str]:
     warnings: list[str] = []
     for job in jobs:
         if job.state == "done":
-            shows_all = uses_api(job) or (job.spec.model and ":" in job.spec.algorithm)
+            shows_all = api_models(job.spec) or (job.spec.model and ":" in job.spec.algorithm)
             stored = store.read_cell(store.cell_folder(runs, job.id)).warnings
             warnings += [text for text in stored if shows_all or text in _OF_AGENTS]
     return list(dict.fromkeys(warnings))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 from rich.console import Console
@@ -24,7 +25,7 @@ from pz_bench.matrix.changes import has_unequal_copies, list_file_warnings
 from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import drop_unstarted, find_suite, update_suite
-from pz_bench.runner.allowance import UNITS, Allowance
+from pz_bench.runner.allowance import UNITS, Allowance, api_models
 from pz_bench.runner.downloads import fetch_hashed_weights, fetch_models, list_models, refuse_jobs
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import find_left, gate
@@ -96,7 +97,7 @@ def measure_selection(
                         runs,
                         owed,
                         workers=workers or cores,
-                        view=_join_views(view, page),
+                        view=partial(_show_both, view, page),
                         launch=None if runtime is None else runner.launch_on(runtime),
                         may_not=may_not,
                         node=node,
@@ -149,12 +150,11 @@ def _list_in_suite(
             drop_unstarted(runs, name, named, before)
 
 
-def _join_views(*views: runner.View) -> runner.View:
-    def show(board: runner.Board, ended: Job | None) -> None:
-        for view in views:
-            view(board, ended)
-
-    return show
+def _show_both(
+    view: runner.View, page: runner.View, board: runner.Board, ended: Job | None
+) -> None:
+    view(board, ended)
+    page(board, ended)
 
 
 def _allow(
@@ -162,10 +162,10 @@ def _allow(
 ) -> Allowance | None:
     """Return the allowance of a run; None without limits and prices, or if no cell asks an API."""
     limits = matrix.limits.model_dump(include=set(UNITS), exclude_none=True)
-    may_ask = any(job.spec.trains or api_notes.uses_api(job) for job in owed)
+    may_ask = any(job.spec.trains or api_models(job.spec) for job in owed)
     if not (may_ask and (limits or matrix.prices)):
         return None
-    left = find_left(runs, counted, matrix.limits, matrix.prices, gpu_price, with_bills=False)
+    left = find_left(runs, counted, matrix.limits, matrix.prices, gpu_price)
     return Allowance.of_jobs(runs, counted, limits, left, matrix.prices)
 
 

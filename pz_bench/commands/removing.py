@@ -10,14 +10,12 @@ from typing import NamedTuple
 
 from pz_bench import store
 from pz_bench.cell.places import with_paths_of
+from pz_bench.commands.sides import _LEAST_LETTERS
 from pz_bench.matrix.names import covers_env
 from pz_bench.report.content.names import column_namer, find_named_row, label_rows
 from pz_bench.report.content.namesakes import tell_apart
 from pz_bench.store.sharing import hold_suite
 from pz_envs.errors import ConfigError, DataError, did_you_mean
-
-_LEAST_LETTERS = 4
-"""Letters from which a name may be the beginning of a cell's id."""
 
 
 class Removed(NamedTuple):

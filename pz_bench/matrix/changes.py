@@ -73,7 +73,7 @@ def explain_changes(
     for cell in read_cells(runs, skipped={job.id for job in jobs}):
         if cell.status == "done" and table is not None and cell.id not in table:
             continue
-        if cell.status == "done" or _has_begun_training(store.cell_folder(runs, cell.id)):
+        if cell.status == "done" or has_begun_training(store.cell_folder(runs, cell.id)):
             stored.setdefault(table_key(cell.spec), []).append(cell)
     files = FileChanges(runs)
     for job in pending:
@@ -97,7 +97,8 @@ def explain_changes(
                 job.changed += f" (the unfinished cell in {folder} is not continued)"
 
 
-def _has_begun_training(folder: Path) -> bool:
+def has_begun_training(folder: Path) -> bool:
+    """Return whether a cell has a policy or a checkpoint."""
     return store.has_trained(folder) or checkpoint.last_step(folder / store.TRAIN) > 0
 
 

@@ -88,19 +88,16 @@ class _Entry:
         return is_trained(self.algorithm) or is_algorithm(self.algorithm)
 
 
-def expand(matrix: Matrix) -> list[CellSpec]:
+@note_import_writes()
+def expand(matrix: Matrix, built_in: str = "") -> list[CellSpec]:
     """Return the matrix's cells in reading order, each once.
+
+    ``built_in`` names the matrix of pz whose trainings these are.
 
     Raises:
         ConfigError: an algorithm, environment or model is wrong, nothing is left, or the matrix has
             too many cells.
     """
-    return _expand(matrix, "")
-
-
-@note_import_writes()
-def _expand(matrix: Matrix, built_in: str) -> list[CellSpec]:
-    """Do what ``expand`` does; ``built_in`` names the matrix of pz whose trainings these are."""
     cells = {spec.model_dump_json(): spec for spec, _ in _labelled_cells(matrix, built_in)}
     if not cells and (absent := _absent_environments(matrix)):
         raise ConfigError(f"{matrix.name}: no cell can be run. {next(iter(absent.values()))}")
@@ -317,13 +314,9 @@ def _expand_row(
     for algorithm in map(complete_name, row.algorithms):
         check_algorithm(algorithm)
         for env, model in itertools.product(environments, _models(algorithm, row.models, where)):
-            adjust = [
-                part for part in adjustments_of(matrix, row) if covers(part, algorithm, env, model)
-            ]
-            presets = write_out_presets(row.presets, algorithm, env)
-            levels = (matrix._defaults_of(row), row, *map(_place_label, adjust))
-            given = _merge_levels(algorithm, presets, *levels)
-            written = _merge_levels(algorithm, *levels) if row.presets else given
+            levels = list_levels(matrix, row, algorithm, env, model)
+            given = _merge_levels(algorithm, *levels)
+            written = _merge_levels(algorithm, *levels[1:]) if row.presets else given
             game = "" if row.exact_game else canonical([env, given.get("env_kwargs", {}), files])
             entry = _Entry(matrix, row, where, algorithm, env, model, given, written, files, game)
             for added in games.get(game, [{}]):
@@ -400,9 +393,16 @@ def _complete_training(spec: CellSpec, entry: _Entry) -> CellSpec:
     return _write_out_choices(spec)
 
 
-def adjustments_of(matrix: Matrix, row: Row) -> list[Adjust]:
-    """Return the entries of `adjust` that may change the cells of a row."""
-    return [] if row.skip_adjust else [part for part in matrix.adjust if covers_row(part, row)]
+def list_levels(
+    matrix: Matrix, row: Row, algorithm: str, env: str, model: str | None
+) -> list[CellSettings]:
+    """Return what sets a cell's settings, lowest first: presets, defaults, its row and `adjust`."""
+    parts = () if row.skip_adjust else matrix.adjust
+    adjust = (
+        part for part in parts if covers_row(part, row) and covers(part, algorithm, env, model)
+    )
+    presets = write_out_presets(row.presets, algorithm, env)
+    return [presets, matrix._defaults_of(row), row, *map(_place_label, adjust)]
 
 
 def _play_like(

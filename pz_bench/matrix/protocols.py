@@ -11,15 +11,8 @@ from pz_agents.config import parse_settings
 from pz_bench import store
 from pz_bench.anchors import find_sources
 from pz_bench.cell import CellSettings, CellSpec, located
-from pz_bench.matrix.expansion import (
-    _merge_levels,
-    _place_label,
-    adjustments_of,
-    count_episodes,
-    find_files,
-)
-from pz_bench.matrix.names import covers, excludes_env, match_environments
-from pz_bench.matrix.presets import write_out_presets
+from pz_bench.matrix.expansion import _merge_levels, count_episodes, find_files, list_levels
+from pz_bench.matrix.names import excludes_env, match_environments
 from pz_bench.matrix.schema import Matrix
 from pz_bench.protocol.schema import OVERALL, TEMPLATED, Game, Protocol, Reference
 from pz_bench.runner import Job
@@ -146,13 +139,7 @@ def _list_games(matrix: Matrix) -> Iterator[Game]:
         for env in match_environments(row.environments, matrix.name):
             if excludes_env(matrix, row, env):
                 continue
-            adjust = (
-                _place_label(p)
-                for p in adjustments_of(matrix, row)
-                if covers(p, algorithm, env, None)
-            )
-            presets = write_out_presets(row.presets, algorithm, env)
-            values = _merge_levels(algorithm, presets, matrix._defaults_of(row), row, *adjust)
+            values = _merge_levels(algorithm, *list_levels(matrix, row, algorithm, env, None))
             if "max_turns" not in values:
                 values["max_turns"] = find_turn_limit(env, values.get("env_kwargs"))
             values |= count_episodes(env, values)

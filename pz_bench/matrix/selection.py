@@ -34,7 +34,7 @@ from pz_bench.matrix import (
 )
 from pz_bench.matrix.additions import add_cells
 from pz_bench.matrix.changes import explain_changes
-from pz_bench.matrix.expansion import _expand, _needed_environments, has_models
+from pz_bench.matrix.expansion import _needed_environments, expand, has_models
 from pz_bench.matrix.following import find_runs, follow_runs
 from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.matrix.loading import Overrides, spell_overrides
@@ -93,13 +93,13 @@ class Selection:
     @cached_property
     def cells(self) -> list[CellSpec]:
         """The cells of the matrix itself."""
-        return _expand(self.matrix, self.trainings_of)
+        return expand(self.matrix, self.trainings_of)
 
     @cached_property
     def _own_cells(self) -> list[CellSpec]:
         """Its cells without those of `included` rows."""
         own = self.matrix._drop_included()
-        return self.cells if own.rows == self.matrix.rows else _expand(own, self.trainings_of)
+        return self.cells if own.rows == self.matrix.rows else expand(own, self.trainings_of)
 
     @cached_property
     def _included_cells(self) -> list[CellSpec]:
@@ -203,15 +203,15 @@ class Selection:
 def read_options(
     *,
     matrix: str | Mapping[str, Any] | None,
-    agents: Sequence[str] | None,
-    envs: Sequence[str] | None,
-    data: Sequence[str] | None,
-    episodes: str | None,
-    models: Sequence[str] | None,
-    seeds: str | None,
-    overrides: Overrides | None,
-    suite: str | None,
-    prices: Sequence[str] | None,
+    agents: Sequence[str] | None = None,
+    envs: Sequence[str] | None = None,
+    data: Sequence[str] | None = None,
+    episodes: str | None = None,
+    models: Sequence[str] | None = None,
+    seeds: str | None = None,
+    overrides: Overrides | None = None,
+    suite: str | None = None,
+    prices: Sequence[str] | None = None,
     max_usd: float | None = None,
 ) -> Selection:
     """Return what the options mean: a matrix by name or file, or one made of the options.

@@ -8,13 +8,12 @@ from pathlib import Path
 
 from pz_agents.models.prices import price_of
 from pz_agents.models.transport import drop_transport
-from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.cell.contents import locate
 from pz_bench.cell.places import plain_slot
 from pz_bench.matrix import Matrix, label_cells
-from pz_bench.matrix.changes import mark_cells, table_key
+from pz_bench.matrix.changes import has_begun_training, mark_cells, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.matrix.names import match_environments
 from pz_bench.protocol.schema import Reference
@@ -47,7 +46,7 @@ def drop_unstarted(runs: Path, name: str, jobs: Sequence[Job], before: store.Sui
     what the row lacks.
     """
     suite = store.read_suite(runs, name)
-    failed = {job.id for job in jobs if job.state == "failed" and not _has_begun(runs, job)}
+    failed = {job.id for job in jobs if job.state == "failed" and not _has_begun(runs / job.id)}
     playing = (cell for cell in suite.cells if cell.reason is None and cell.id not in failed)
     players = {(cell.spec.player, cell.spec.model) for cell in playing}
     not_run = (job for job in jobs if job.state == "not_run")
@@ -62,11 +61,9 @@ def drop_unstarted(runs: Path, name: str, jobs: Sequence[Job], before: store.Sui
     store.write_suite(runs, replace(suite, cells=(*kept, *restored)))
 
 
-def _has_begun(runs: Path, job: Job) -> bool:
+def _has_begun(folder: Path) -> bool:
     """Return whether a cell has played an episode, or has trained."""
-    folder = store.cell_folder(runs, job.id)
-    has_checkpoint = checkpoint.last_step(folder / store.TRAIN) > 0
-    return bool(store.read_totals(folder).episodes or has_checkpoint or store.has_trained(folder))
+    return bool(store.read_totals(folder).episodes) or has_begun_training(folder)
 
 
 def update_suite(
@@ -120,16 +117,13 @@ def update_suite(
     before = {key: cell for cell in reversed(listed) for key in (cell.id, cell.spec.slot)}
     # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}
-    labelled = (
-        _price(
-            _label(cell, labels.get(key, Labels()), included=key in included_keys),
-            matrix,
-            before.get(cell.id) or before.get(cell.spec.slot, cell),
-        )
-        if (key := cell.spec.model_dump_json()) in own
-        else cell
-        for cell in suite.cells
-    )
+    labelled = []
+    for cell in suite.cells:
+        if (key := cell.spec.model_dump_json()) in own:
+            row, column = labels.get(key, Labels())
+            cell = replace(cell, row_label=row, column_label=column, included=key in included_keys)
+            cell = _price(cell, matrix, before.get(cell.id) or before.get(cell.spec.slot, cell))
+        labelled.append(cell)
     marked = mark_cells(runs, labelled, jobs, others, is_published=is_published)
     suite = replace(suite, cells=_share_column_labels(marked))
     ids, keys = {cell.id for cell in suite.cells}, {table_key(cell.spec) for cell in suite.cells}
@@ -144,10 +138,6 @@ def update_suite(
     }
     unselected = old.unselected if old and by_hand else tuple(one_each.values())
     store.write_suite(runs, replace(suite, cells=(*suite.cells, *earlier), unselected=unselected))
-
-
-def _label(cell: store.SuiteCell, labels: Labels, *, included: bool) -> store.SuiteCell:
-    return replace(cell, row_label=labels.row, column_label=labels.column, included=included)
 
 
 def _price(cell: store.SuiteCell, matrix: Matrix, before: store.SuiteCell) -> store.SuiteCell:

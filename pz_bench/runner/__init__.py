@@ -27,7 +27,6 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
 
 from pz_agents.learner.memory import Machine, size_text
 from pz_agents.runtime import LostError, Resources, Runtime
@@ -37,7 +36,7 @@ from pz_bench.runner.allowance import Allowance, api_models, revoke_allowance
 from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, NO_ROOM, TRAINED
 from pz_bench.runner.estimates import disk_use
 from pz_bench.runner.job import Job as Job
-from pz_bench.runner.launcher import Launcher, visible_gpus
+from pz_bench.runner.launcher import Launcher, LocalProcess, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
 from pz_bench.runner.lookup import read_cells
 from pz_bench.runner.node import Node, Schedule
@@ -110,30 +109,6 @@ def _empty(folder: Path) -> None:
             shutil.rmtree(path)
         elif path.name != store.LOCK:
             path.unlink()
-
-
-class Process(Protocol):
-    """A running cell, here or on another machine."""
-
-    def poll(self) -> int | None:
-        """Return the exit code, None while it runs."""
-        ...
-
-    def terminate(self) -> None:
-        """Ask it to save its state and end."""
-        ...
-
-    def wait(self, seconds: float) -> object:
-        """Wait for its end, at most so long."""
-        ...
-
-    def kill(self) -> None:
-        """End it with whatever it started, and clear up; it may have ended already."""
-        ...
-
-
-Launch = Callable[[Path, Job], Process]
-"""Starts the process of a job in the job's folder."""
 
 
 class _CellHost:
@@ -210,6 +185,11 @@ class _RemoteProcess:
         """End the actor and with it the process."""
         self._runtime.kill(self._handle)
         self._code = _LOST if self._code is None else self._code
+
+
+Process = LocalProcess | _RemoteProcess
+Launch = Callable[[Path, Job], Process]
+"""Starts the process of a job in the job's folder."""
 
 
 def launch_on(runtime: Runtime) -> Launch:

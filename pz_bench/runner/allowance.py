@@ -52,12 +52,14 @@ def api_models(spec: CellSpec) -> list[str]:
     return [*own, *other_api_models(spec)]
 
 
-def bill_others(
-    folder: Path, spec: CellSpec, prices: Mapping[str, Price]
+def list_bills(
+    folder: Path, spec: CellSpec, price: Price | None, prices: Mapping[str, Price]
 ) -> list[tuple[Spending, Price | None]]:
-    """Return what each of ``other_api_models`` has billed for a cell, with its price."""
-    billed = {drop_transport(m): read_spending(folder, m) for m in other_api_models(spec)}
-    return [(spending, price_of(model, prices)) for model, spending in billed.items() if spending]
+    """Return what each API model has billed for a cell, with its price; see ``sum_bills``."""
+    others = {drop_transport(m): read_spending(folder, m) for m in other_api_models(spec)}
+    bills = [(read_spending(folder), price), *((s, price_of(m, prices)) for m, s in others.items())]
+    training = read_bill(folder / store.TRAIN).list_costs(prices)
+    return [*training, *((spending, rate) for spending, rate in bills if spending)]
 
 
 def describe_stop(unit: str, limit: float) -> str:
@@ -69,11 +71,7 @@ def sum_bills(
     folder: Path, spec: CellSpec, price: Price | None, prices: Mapping[str, Price]
 ) -> dict[str, float]:
     """Return all that APIs have billed for a cell, by unit; ``price`` is that of its own model."""
-    bills = [
-        (read_spending(folder) or Spending(), price),
-        *bill_others(folder, spec, prices),
-        *read_bill(folder / store.TRAIN).list_costs(prices),
-    ]
+    bills = list_bills(folder, spec, price, prices)
     return {
         "usd": math.fsum(rate.usd(spending) for spending, rate in bills if rate),
         "tokens": sum(spending.prompt_tokens + spending.sampled_tokens for spending, _ in bills),
@@ -131,7 +129,10 @@ class Allowance:
     def find_left(self) -> dict[str, float]:
         """Return what may still be billed, by unit; it is negative once a limit is passed."""
         self._follow_ledger()
-        return {unit: most - self._sum(unit) for unit, most in self.left.items()}
+        return {
+            unit: most - math.fsum(bill.get(unit, 0.0) for bill in self.bills.values())
+            for unit, most in self.left.items()
+        }
 
     def reserve(
         self, cell_id: str, worst: FindWorst, find_left: Callable[[], Mapping[str, float]]
@@ -139,9 +140,6 @@ class Allowance:
         """Return a context in which a cell's request is open, beside those of the other cells."""
         open_requests = Reservations(self.runs / SHARED / "requests", cell_id, self.bills)
         return open_requests.hold(worst, find_left)
-
-    def _sum(self, unit: str) -> float:
-        return math.fsum(bill.get(unit, 0.0) for bill in self.bills.values())
 
     def _follow_ledger(self) -> None:
         for cell_id in self.ledger.read_changed() & self.bills.keys():

@@ -70,7 +70,8 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
     trained, no_update, run = None, False, Path(spec.algorithm)
     if spec.is_trained:
         source = store.parent_folder(folder, "trained_on")
-        model, start = str(store.policy_folder(source, best=spec.best)), _start_of(spec, folder)
+        start = str(store.policy_folder(store.parent_folder(folder, "sft"))) if spec.sft else model
+        model = str(store.policy_folder(source, best=spec.best))
         warnings = [*read_warnings(source / store.TRAIN), *warnings]
         run = source / store.TRAIN
         no_update = made_no_update(run)
@@ -151,13 +152,6 @@ def read_cpu_seconds() -> float:
         with contextlib.suppress(psutil.Error):  # it may have ended meanwhile
             times.append(child.cpu_times())
     return sum(t.user + t.system + t.children_user + t.children_system for t in times)
-
-
-def _start_of(spec: CellSpec, folder: Path) -> str:
-    """Return the language model that a cell's training began with; empty without one."""
-    if spec.sft:
-        return str(store.policy_folder(store.parent_folder(folder, "sft")))
-    return spec.model or ""
 
 
 def _task_key(spec: CellSpec, episode: store.EpisodeRecord) -> str:

@@ -253,10 +253,9 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     def on_step(step: int, steps: int, metrics: Mapping[str, float]) -> None:
         if (stage := current_stage()) and stage.then:
             progress(stage.name, step, stage.last_step, is_stage=True)
-        elif settings.minutes or (has_open_length(settings) and settings.stop_early):
-            progress("train", step, stage.last_step if stage else steps, is_limit=True)
         else:
-            progress("train", step, stage.last_step if stage else steps)
+            is_limit = bool(settings.minutes or (has_open_length(settings) and settings.stop_early))
+            progress("train", step, stage.last_step if stage else steps, is_limit=is_limit)
 
     settings, run = training_settings(spec), folder / store.TRAIN
     if spec.sft:

@@ -108,14 +108,6 @@ def disk_use(job: Job) -> Disk:
     return Disk(peak, peak if keeps_checkpoints(job.spec) else policies)
 
 
-def sisters(cells: Sequence[tuple[CellSpec, float]]) -> Mapping[str, float]:
-    """Return mean seconds by cell-without-its-seed of the (spec, seconds) that were measured."""
-    times: dict[str, list[float]] = {}
-    for spec, seconds in cells:
-        times.setdefault(sister_key(spec), []).append(seconds)
-    return {key: sum(values) / len(values) for key, values in times.items()}
-
-
 def sister_key(spec: CellSpec) -> str:
     """Return what ``spec`` shares with its sisters of other seeds."""
     return spec.model_copy(update={"seed": 0}).model_dump_json()

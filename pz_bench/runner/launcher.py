@@ -79,7 +79,7 @@ class Launcher:
         self._servers: list[Child] = []
         self._forks = sys.platform == "linux"  # macOS's own libraries do not survive a fork
 
-    def __call__(self, folder: Path, job: Job) -> Child | _StayingProcess | ForkedProcess:
+    def __call__(self, folder: Path, job: Job) -> LocalProcess:
         """Return the process that measures ``job`` in ``folder``."""
         group = _group_of(job)
         self._pending[group] -= 1
@@ -151,3 +151,6 @@ class _StayingProcess:
         poll = select.poll()
         poll.register(self._child.connection, select.POLLIN)
         return bool(poll.poll(0))
+
+
+LocalProcess = Child | _StayingProcess | ForkedProcess

@@ -90,16 +90,16 @@ def spent(
     Of a model behind a server that is what was asked of it, for unfinished episodes too.
     A program's other models, and the API models of a training, count with their ``prices``.
     """
-    folder = store.cell_folder(runs, job.id)
-    cost = _read_unbilled(folder, job, guess, price, gpu_price)
-    billed = sum_bills(folder, job.spec, price, prices)
+    cost = _read_unbilled(runs, job, guess, price, gpu_price)
+    billed = sum_bills(store.cell_folder(runs, job.id), job.spec, price, prices)
     return cost._replace(usd=cost.usd + billed["usd"], tokens=cost.tokens + billed["tokens"])
 
 
 def _read_unbilled(
-    folder: Path, job: Job, guess: Estimate, price: Price | None, gpu_price: float
+    runs: Path, job: Job, guess: Estimate, price: Price | None, gpu_price: float
 ) -> Cost:
     """Return the part of ``spent`` that no API has billed."""
+    folder = store.cell_folder(runs, job.id)
     if not (folder / store.CELL).exists():
         return Cost()
     finished = store.read_totals(folder)
@@ -117,26 +117,13 @@ def _read_unbilled(
 
 
 def find_left(
-    runs: Path,
-    jobs: Sequence[Job],
-    limits: Limits,
-    prices: Mapping[str, Price],
-    gpu_price: float,
-    *,
-    with_bills: bool = True,
+    runs: Path, jobs: Sequence[Job], limits: Limits, prices: Mapping[str, Price], gpu_price: float
 ) -> dict[str, float]:
-    """Return the dollars and the tokens that ``jobs`` may still spend, where they are limited.
-
-    Without ``with_bills``, what APIs have billed is not taken off.
-    """
-
-    def read_cost(job: Job) -> Cost:
-        guess, price = estimate(job.spec), price_of(job.spec.model, prices)
-        if with_bills:
-            return spent(runs, job, guess, price, gpu_price, prices)
-        return _read_unbilled(store.cell_folder(runs, job.id), job, guess, price, gpu_price)
-
-    costs = list(map(read_cost, {job.id: job for job in jobs if not job.fresh}.values()))
+    """Return the limited dollars and tokens, less what ``jobs`` have spent outside any API."""
+    costs = [
+        _read_unbilled(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price)
+        for job in {job.id: job for job in jobs if not job.fresh}.values()
+    ]
     return {
         unit: limit * _SLACK - math.fsum(getattr(cost, unit) for cost in costs)
         for unit in UNITS

@@ -10,7 +10,7 @@ from typing import Any
 
 from pz_agents.config.differences import spell_setting
 from pz_agents.config.origins import flatten_settings
-from pz_agents.learner.memory import size_text
+from pz_agents.learner.memory import PromptTokens, size_text
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import Price, price_of, without_address
 from pz_agents.training.progress import format_seconds
@@ -30,7 +30,6 @@ from pz_bench.runner.estimates import (
     find_prompt_tokens,
     list_models_to_build,
     sister_key,
-    sisters,
 )
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import expected
@@ -90,8 +89,9 @@ def _shorten(job: Job) -> CellSpec:
     return job.spec.model_copy(update={"max_turns": job.longest})
 
 
-def _add_bill(job: Job, guess: Estimate) -> Estimate:
-    """Put the tokens that an API model bills at the turn limit in place of the assumed ones."""
+def _estimate(job: Job, prompts: PromptTokens | None) -> Estimate:
+    """Return a job's estimate; an API model's tokens are those that it bills at the turn limit."""
+    guess = estimate(_shorten(job), job.need, prompts, job.prompts)
     if job.bill is None:
         return guess
     high = job.bill.high
@@ -100,17 +100,16 @@ def _add_bill(job: Job, guess: Estimate) -> Estimate:
 
 def lines(jobs: Sequence[Job], prices: Mapping[str, Price]) -> list[Line]:
     """Return the plan's lines in the order of ``jobs``; ``prices`` are those of a matrix."""
-    known = sisters([(job.spec, job.measured_seconds) for job in jobs if job.measured_seconds > 0])
+    times: dict[str, list[float]] = {}
+    for job in jobs:
+        if job.measured_seconds > 0:
+            times.setdefault(sister_key(job.spec), []).append(job.measured_seconds)
     prompts = {job.id: find_prompt_tokens(job) for job in jobs}
-    hours = {key: seconds / 3600 for key, seconds in known.items()}
-    guesses = {
-        job.id: estimate(_shorten(job), job.need, prompts.get(job.source or job.id), job.prompts)
-        for job in jobs
-    }
+    hours = {key: sum(seconds) / len(seconds) / 3600 for key, seconds in times.items()}
     return [
         Line(
             job,
-            _add_bill(job, guesses[job.id]),
+            _estimate(job, prompts.get(job.source or job.id)),
             price_of(job.spec.model, prices),
             hours.get(sister_key(job.spec)),
             estimate_prior_usd(_shorten(job), prices, job.prompts)

@@ -76,7 +76,8 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
             job.measured_seconds = cell.seconds if cell.status == "done" else 0.0
             if cell.status == "done":
                 job.outdated, job.stale = cell.outdated, is_stale(cell)
-            has_new_options = _has_new_transport(cell.spec, spec)
+            old, new = api_models(cell.spec), api_models(spec)
+            has_new_options = old != new and is_equivalent(old, new)  # these may mend a failure
             if (retry_failed or has_new_options) and (
                 cell.status == "failed"
                 or any(episode.status == "failed" for episode in store.read_episodes(folder))
@@ -86,12 +87,6 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
                 if not retry_failed:
                     job.changed = "the model has new options, so failed episodes are played again"
     return job
-
-
-def _has_new_transport(stored: CellSpec, spec: CellSpec) -> bool:
-    """Return whether an API model has other options now, which may mend what has failed."""
-    old, new = api_models(stored), api_models(spec)
-    return old != new and is_equivalent(old, new)
 
 
 def read_seal(cell: store.CellResult) -> str:

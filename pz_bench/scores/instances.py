@@ -104,11 +104,6 @@ def find_env_row(cells: Sequence[CellResult]) -> EnvRow:
     return next((replace(row, metric=cell.metric) for cell in cells if cell.metric), row)
 
 
-def scored_episodes(cell: CellResult) -> Sequence[EpisodeRecord]:
-    """Return a cell's episodes without those whose requests got no reply, unless that is all."""
-    return select_scored(cell.episodes)
-
-
 def matrix(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
     """Return [S, I] of ``metric``: seeds in order by instances in order of their env seed.
 
@@ -138,7 +133,7 @@ def origin_of(task_id: str) -> str:
 def clusters_of(cells: Sequence[CellResult]) -> list[str]:
     """Return the origin of each column of ``matrix``."""
     cells = RowCells.of(cells)
-    seeds = {episode.env_seed for cell in cells for episode in scored_episodes(cell)}
+    seeds = {episode.env_seed for cell in cells for episode in select_scored(cell.episodes)}
     instances = sorted({cells.instances.get(seed, seed) for seed in seeds})
     return [cells.origins[instance] for instance in instances]
 
@@ -178,7 +173,7 @@ def values_by_instance(
 ) -> dict[int, list[float]]:
     """Return instance -> the value of each time that the cell played it, ``without`` env seeds."""
     values: dict[int, list[float]] = {}
-    for episode in scored_episodes(cell):
+    for episode in select_scored(cell.episodes):
         if not (without and str(episode.env_seed) in without):
             value = float(getattr(episode, metric)) if episode.status == "ok" else 0.0
             instance = instances.get(episode.env_seed, episode.env_seed)

@@ -15,7 +15,7 @@ import numpy as np
 from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.rollout.doubts import list_doubts
 from pz_agents.rollout.evaluate import wilson
-from pz_agents.rollout.failures import is_scored
+from pz_agents.rollout.failures import is_scored, select_scored
 from pz_bench import stats
 from pz_bench.scores.decoding import Choice, how_played, list_changed_fields
 from pz_bench.scores.eligibility import count_failures, first_reason, is_open, list_reasons
@@ -27,7 +27,6 @@ from pz_bench.scores.instances import (
     is_trained_on_one_game,
     matrix,
     rounded,
-    scored_episodes,
     values_by_instance,
 )
 from pz_bench.scores.listing import Listing, how_listed
@@ -199,7 +198,7 @@ def score(
         result = replace(result, training_usd=rounded(sum(trainings)))
     if not any(map(is_scored, episodes)):
         return replace(result, failures=len(episodes))
-    scored = [episode for cell in cells for episode in scored_episodes(cell)]
+    scored = [episode for cell in cells for episode in select_scored(cell.episodes)]
     values = matrix(cells, row.metric)
     tasks = len(set(map(first_equal_task, {e.task_id for e in episodes} - {""})))
     is_game = tasks == 1 and row.metric == "score_norm"
@@ -395,7 +394,7 @@ def _best(cells: Sequence[CellResult]) -> float | None:
         return None
     games: dict[tuple[int, str], list[EpisodeRecord]] = {}
     for cell in cells:
-        for episode in scored_episodes(cell):
+        for episode in select_scored(cell.episodes):
             games.setdefault((cell.spec.seed, episode.task_id), []).append(episode)
     highest = [
         _highest(played[first:] + played[:first])

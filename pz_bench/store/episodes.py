@@ -243,16 +243,12 @@ def to_line(episode: EpisodeRecord) -> str:
     return canonical(values | VERSIONED) + "\n"
 
 
-def from_line(line: str | bytes) -> EpisodeRecord:
-    """Read ``to_line`` back.
+def from_line(line: str | bytes, *, scores_only: bool = False) -> EpisodeRecord:
+    """Read ``to_line`` back; with ``scores_only``, as ``without_transcript`` leaves it.
 
     Raises:
         DataError: the line is no complete record.
     """
-    return _parse_line(line, scores_only=False)
-
-
-def _parse_line(line: str | bytes, *, scores_only: bool) -> EpisodeRecord:
     try:
         stored = parse_versioned(line, "the episode", upgrade_episode)
         values = {**_DEFAULTS, "flaws": {}, **stored, "steps": tuple(stored["steps"])}
@@ -306,7 +302,7 @@ def read_episodes(folder: Path) -> tuple[EpisodeRecord, ...]:
 
 def read_scores(folder: Path) -> tuple[EpisodeRecord, ...]:
     """Return ``read_episodes``, each ``without_transcript``."""
-    return tuple(_scan(folder, functools.partial(_parse_line, scores_only=True))[0])
+    return tuple(_scan(folder, functools.partial(from_line, scores_only=True))[0])
 
 
 def read_transcripts(folder: Path) -> tuple[EpisodeRecord, ...]:

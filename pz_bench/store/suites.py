@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.config import parse_settings
-from pz_agents.models.metering import Spending, sum_spending
+from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import Price, sum_usd, without_address
 from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import read_bill
@@ -42,6 +42,16 @@ _MARKS = (
     *("needs_all_columns", "current_data", "included"),
 )
 
+_SETTINGS = {
+    "unselected": CellSpec,
+    "claims": Claim,
+    "tables": TableLayout,
+    "published": PublishedRow,
+}
+_TEXTS = ("question", "answer", "edition")
+_NAMES = ("controls", "absent", "by_success")
+_RARE = ("absent", "by_success", "display_names", "edition")
+"""The fields of a suite that its file has only if they are set."""
 _logger = logging.getLogger(__name__)
 
 
@@ -142,53 +152,26 @@ def _parse_suite(path: Path, data: bytes) -> Suite:
             for model, price in cell.get("other_prices", ())
         )
     cells = tuple(SuiteCell(**cell) for cell in values["cells"])
-    unselected = (
-        parse_settings(CellSpec, spec, str(path)) for spec in values.get("unselected", ())
-    )
-    claims = tuple(parse_settings(Claim, item, str(path)) for item in values.get("claims", ()))
-    controls = tuple(values.get("controls", ()))
-    question, answer = (str(values.get(key, "")) for key in ("question", "answer"))
-    return Suite(
-        *(values["name"], values["title"], cells, tuple(unselected), claims, controls),
-        question,
-        answer,
-        tuple(parse_settings(TableLayout, t, str(path)) for t in values.get("tables", ())),
-        tuple(parse_settings(PublishedRow, p, str(path)) for p in values.get("published", ())),
-        parse_settings(Reference, board, str(path))
-        if (board := values.get("leaderboard"))
-        else None,
-        tuple(map(str, values.get("absent", ()))),
-        tuple(map(str, values.get("by_success", ()))),
-        tuple((str(name), str(shown)) for name, shown in values.get("display_names", ())),
-        str(values.get("edition", "")),
-    )
+
+    def parse_all(kind: type[Any], key: str) -> tuple[Any, ...]:
+        return tuple(parse_settings(kind, item, str(path)) for item in values.get(key, ()))
+
+    board = values.get("leaderboard")
+    parts: dict[str, Any] = {key: parse_all(kind, key) for key, kind in _SETTINGS.items()}
+    parts |= {key: str(values.get(key, "")) for key in _TEXTS}
+    parts |= {key: tuple(map(str, values.get(key, ()))) for key in _NAMES}
+    parts["display_names"] = tuple((str(a), str(b)) for a, b in values.get("display_names", ()))
+    parts["leaderboard"] = parse_settings(Reference, board, str(path)) if board else None
+    return Suite(values["name"], values["title"], cells, **parts)
 
 
 def write_suite(runs: Path, suite: Suite) -> None:
     """Write a suite's list of cells."""
-    cells = list(map(_cell_values, suite.cells))
-    unselected = [spec.model_dump(mode="json") for spec in suite.unselected]
-    values = {
-        "name": suite.name,
-        "title": suite.title,
-        "cells": cells,
-        "unselected": unselected,
-        "claims": [claim.model_dump(mode="json") for claim in suite.claims],
-        "controls": suite.controls,
-        "question": suite.question,
-        "answer": suite.answer,
-        "tables": [table.model_dump(mode="json") for table in suite.tables],
-        "published": [row.model_dump(mode="json") for row in suite.published],
-        **VERSIONED,
-    }
-    if suite.absent:
-        values["absent"] = suite.absent
-    if suite.by_success:
-        values["by_success"] = suite.by_success
-    if suite.display_names:
-        values["display_names"] = suite.display_names
-    if suite.edition:
-        values["edition"] = suite.edition
+    values = {key: getattr(suite, key) for key in ("name", "title", *_TEXTS, *_NAMES, *_RARE)}
+    values = {key: value for key, value in values.items() if value or key not in _RARE}
+    values |= {"cells": list(map(_cell_values, suite.cells)), **VERSIONED}
+    for key in _SETTINGS:
+        values[key] = [item.model_dump(mode="json") for item in getattr(suite, key)]
     if suite.leaderboard:
         values["leaderboard"] = suite.leaderboard.model_dump(mode="json")
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")
@@ -276,8 +259,11 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
     if (folder / CELL).exists():
         result = read_cell(folder)
         if result.status == "done" or cell.reason is None:
-            training = _list_training_costs(folder, cell)
-            costs = _list_evaluation_costs(folder, cell) + training
+            priced = {without_address(model): price for model, price in cell.other_prices if price}
+            training = read_bill(folder / TRAIN).list_costs(priced)
+            prices = {"": cell.price} | {drop_transport(m): p for m, p in cell.other_prices}
+            costs = [(spent, prices[m]) for m in prices if (spent := read_spending(folder, m))]
+            costs += training
             return replace(
                 result,
                 spec=with_paths_of(result.spec, cell.spec),
@@ -291,16 +277,6 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
             )
     status: Status = "partial" if cell.reason is None else "not_run"
     return CellResult(cell.spec, cell.id, status=status, reason=cell.reason, command=cell.command)
-
-
-def _list_evaluation_costs(folder: Path, cell: SuiteCell) -> list[tuple[Spending, Price | None]]:
-    prices = {"": cell.price} | {drop_transport(model): p for model, p in cell.other_prices}
-    return [(spent, prices[model]) for model in prices if (spent := read_spending(folder, model))]
-
-
-def _list_training_costs(folder: Path, cell: SuiteCell) -> list[tuple[Spending, Price | None]]:
-    prices = {without_address(model): price for model, price in cell.other_prices if price}
-    return read_bill(folder / TRAIN).list_costs(prices)
 
 
 def suite_path(runs: Path, name: str) -> Path:

@@ -12,6 +12,7 @@ import numpy as np
 
 from pz_agents import algorithms
 from pz_agents.methods import LEARN
+from pz_agents.rollout.failures import select_scored
 from pz_bench import stats, store
 from pz_bench.cell import CellSpec
 from pz_bench.report.content.board import Curve, HeldOutCurve
@@ -19,7 +20,7 @@ from pz_bench.report.content.names import model_name
 from pz_bench.report.content.pairs import starts_from
 from pz_bench.scores import Metric, Score, rounded
 from pz_bench.scores.decoding import how_played
-from pz_bench.scores.instances import find_env_row, scored_episodes
+from pz_bench.scores.instances import find_env_row
 from pz_bench.store import CellResult
 from pz_bench.store.files import parse_json
 
@@ -300,7 +301,7 @@ def _held_out(cell: CellResult, steps: Training) -> dict[float, float]:
         if (value := line.get(_HELD_OUT_POINTS)) is not None and math.isfinite(value)
     }
     if counted:
-        final = [e.score if e.status == "ok" else 0.0 for e in scored_episodes(cell)]
+        final = [e.score if e.status == "ok" else 0.0 for e in select_scored(cell.episodes)]
         points[counted[-1]["env_steps"]] = float(np.mean(final))
     return points
 
