@@ -375,6 +375,7 @@ def plan(
         Path | None, typer.Option("--from", metavar="RUN", help="The run to begin with.")
     ] = None,
     steps: Annotated[int | None, typer.Option(help="Number of training steps.", min=1)] = None,
+    minutes: Annotated[float | None, typer.Option(help="Limit of wall time.", min=0)] = None,
     epochs: Annotated[float | None, typer.Option(help="Passes over the data.")] = None,
     seed: Annotated[int | None, typer.Option(help="Decides the tasks.", min=0)] = None,
     runtime: Annotated[str | None, typer.Option(help="local, ray or ray:ADDRESS.")] = None,

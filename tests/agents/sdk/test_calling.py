@@ -19,11 +19,12 @@ from pz_envs.seeding import evaluation_seed
 LINE = "pz/NumberLine-v0"
 TURNS = 5
 LANGUAGE = {"preset": "smoke", "model": "tiny", "choose": True, "eval_temperature": 2.0}
-SEARCH = {"preset": "recommended", "episodes_per_step": 2, "max_updates": 1}
+SEARCH = {"episodes_per_step": 2, "max_updates": 1}
 METHODS = {
     **dict.fromkeys(("grpo", "opmd", "raft", "r3l"), LANGUAGE),
     "unizero": SEARCH,
-    "priorzero": SEARCH,
+    "priorzero": SEARCH | {"variant": "improve"},
+    "planner": {"preset": "smoke"},
     "priorzero-ppo": {"preset": "smoke"},
     "drrn": {"preset": "smoke"},
     "go-explore": {"preset": "smoke"},
