@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from pz_agents.commands.algorithms import check, init_app
-from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import (
     DATA_HELP,
     MODEL_HELP,
@@ -42,7 +41,6 @@ if TYPE_CHECKING:
     from pz_agents.training.settings import RunSettings
 
 app = typer.Typer(
-    cls=WarningGroup,
     help="Train and evaluate agents in text environments: PriorZero, PriorZero with PPO, UniZero, "
     "GRPO, OPMD, RAFT and R3L.",
     epilog="\b\nExample:\n  pz-agents train --algorithm priorzero --env pz/ALFWorld-v0",
@@ -234,7 +232,7 @@ def train(
     show_wait("loading the libraries, and choosing the settings")
     from pz_agents.algorithms import find_trainer
     from pz_agents.commands.start_check import check_start
-    from pz_agents.commands.train_options import choose_settings, explain_unknown_word
+    from pz_agents.commands.train_options import explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.settings.layouts import remove_layout
@@ -277,11 +275,6 @@ def train(
             if not no_plan:
                 check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
             typer.echo(_start_line(chosen, folder), err=True)
-            is_asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
-            if is_asked and chosen.minutes != 0 and _begins_anew(folder, chosen.steps):
-                resume = "never"  # so nothing is kept of the stored run's settings
-                chosen, _ = choose_settings({**context.params, "resume": resume}, folder, from_run)
-                chosen = place(chosen)
             _train_with_progress(chosen, folder, mode, resume)
 
 
@@ -342,15 +335,6 @@ def _train_with_progress(settings: Any, out: Path, mode: Mode, resume: str) -> N
     with StepConsole(settings, out).opened() as console:
         policy = run(settings, out, resume=resume, on_progress=console.show_step)
     show_result(settings, out, policy)
-
-
-def _begins_anew(out: Path, steps: int) -> bool:
-    """Ask whether to go on from the newest checkpoint, if any is left to do; True: begin anew."""
-    from pz_agents.training.checkpoint import last_step
-
-    if not 0 < last_step(out) < steps:
-        return False
-    return not typer.confirm(f"Resume from step {last_step(out)}?", default=True, err=True)
 
 
 @app.command(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 from pz_agents.types import Action, Episode, Trajectory, Turn
@@ -67,27 +66,6 @@ class PlaysEpisodes(Protocol):
         concurrency: int,
     ) -> Iterator[Trajectory]:
         """Yield each episode as it ends; the arguments are those of ``run_episodes``."""
-        ...
-
-
-@runtime_checkable
-class Learns(Protocol):
-    """Capability: learns by itself, between batches of episodes; ``--algorithm learn`` trains it.
-
-    Each episode is played by a new object that has loaded the saved state. If that has an
-    attribute ``training``, pz sets it: True while it collects episodes or learns, else False.
-    """
-
-    def learn(self, trajectories: Sequence[Trajectory]) -> Mapping[str, float] | None:
-        """Learn from a batch, in the order of its tasks; numbers that are returned are logged."""
-        ...
-
-    def save(self, folder: Path) -> None:
-        """Write all that was learned into the empty ``folder``."""
-        ...
-
-    def load(self, folder: Path) -> None:
-        """Read what ``save`` wrote; ``folder`` is this object's own copy."""
         ...
 
 

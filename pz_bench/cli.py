@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
 from pz_bench.commands import options
@@ -38,7 +37,6 @@ _YOUNG_OBJECTS = 100_000
 """New objects between two garbage collections; a table has a million."""
 
 app = typer.Typer(
-    cls=WarningGroup,
     name="pz-bench",
     help="Measure agents on text environments and write leaderboards. A cell is one agent on one "
     "environment with one seed. Results are kept: a finished cell is measured again only if "

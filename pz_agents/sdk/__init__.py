@@ -4,7 +4,6 @@ from pz_agents.protocols import (
     Agent,
     AgentFunction,
     EndsEpisodes,
-    Learns,
     PlaysEpisodes,
     StartsEpisodes,
 )
@@ -19,7 +18,6 @@ __all__ = [
     "AgentFunction",
     "EndsEpisodes",
     "Episode",
-    "Learns",
     "PlaysEpisodes",
     "Sample",
     "StartsEpisodes",

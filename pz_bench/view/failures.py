@@ -11,7 +11,6 @@ from pz_agents.rollout.failures import select_scored
 from pz_agents.types import STOPPED
 from pz_bench.store import EpisodeRecord
 from pz_bench.texttable import count
-from pz_envs.catalog import families
 
 _LIMITS = {
     "turns": "turn limit",
@@ -96,7 +95,7 @@ def ending(episode: EpisodeRecord) -> str:
         return f"error: {first_line.partition(':')[0][:60]}"
     if episode.success:
         return "won"
-    if episode.truncated == "stopped" or _repeats_stop_command(episode):
+    if episode.truncated == "stopped":
         return STOPPED
     if episode.truncated:
         limit = _LIMITS.get(episode.truncated, f"limit: {episode.truncated}")
@@ -105,15 +104,6 @@ def ending(episode: EpisodeRecord) -> str:
     if not episode.max_score:
         return "game over"
     return "game over, partial score" if episode.score > 0 else "game over, no score"
-
-
-def _repeats_stop_command(episode: EpisodeRecord) -> bool:
-    """Return whether the player stopped as policies did up to 0.7.0, by a refused command."""
-    if episode.truncated != "invalid":
-        return False
-    last = [step.get("action") for step in episode.steps[-2:]]
-    commands = (family.stop_command for family in families().values())
-    return any(command and last == [command] * 2 for command in commands)
 
 
 def task_of(episode: EpisodeRecord) -> str:

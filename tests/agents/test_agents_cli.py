@@ -381,7 +381,6 @@ def test_a_terminal_is_asked_and_shown_a_bar_with_the_epoch(run, micro, tmp_path
         env={**os.environ, "COLUMNS": "200", "TERM": "xterm"},
     )
     os.close(theirs)
-    os.write(ours, b"\n")
     shown = b""
     with contextlib.suppress(OSError):  # how a terminal ends whose process has gone
         while part := os.read(ours, 4096):
@@ -390,7 +389,6 @@ def test_a_terminal_is_asked_and_shown_a_bar_with_the_epoch(run, micro, tmp_path
     assert process.wait(60) == 0
     text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", shown.decode())
     assert "loading the libraries" in text.splitlines()[0] + text.splitlines()[1]
-    assert "Resume from step 1? [Y/n]" in text
     assert re.search(
         r"4/4 .*Epoch 2/2 \| PL \S+ VL \S+ R \S+ A \S+ E \S+ LR \S+ \| cut 100% \d+ tok/s", text
     )

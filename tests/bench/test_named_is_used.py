@@ -116,12 +116,11 @@ def test_a_named_pair_that_a_built_in_matrix_lacks_is_added():
     assert (len({(cell.algorithm, cell.env) for cell in cells}), said) == (4, "")
 
 
-def test_plan_prints_the_lines_and_names_a_dropped_value(tmp_path):
-    words = ["plan", "-a", "first", "-e", LINE, "--set", "train.steps=3", "-n", "4", "-n", "2"]
+def test_plan_names_an_override_without_effect(tmp_path):
+    words = ["plan", "-a", "first", "-e", LINE, "--set", "train.steps=3", "-n", "2"]
     result = CliRunner().invoke(app, [*words, "--json", "--runs", str(tmp_path)])
     assert result.exit_code == 0
     assert "--set train.steps=3 has no effect" in result.stderr
-    assert "takes one value. '2' is used, and not '4'" in result.stderr
 
 
 OVERRIDES = {

@@ -97,10 +97,9 @@ def test_a_run_that_took_no_matching_preset_resumes_as_it_began(tmp_path):
 
 def test_train_mixes_the_environments_of_a_repeated_option():
     words = ["train", "--env", SUMS, "--env", BOXES, "--set", f"envs=[{LINE}]", "--print-config"]
-    result = CliRunner().invoke(app, [*words, "--model", "mini", "--model", "tiny"])
+    result = CliRunner().invoke(app, [*words, "--model", "tiny"])
     config = json.loads(result.stdout)
     assert [config["env"], *(share["env"] for share in config["envs"])] == [SUMS, BOXES, LINE]
-    assert "--model takes one value. 'tiny' is used, and not 'mini'" in result.stderr
 
 
 def test_a_bare_word_is_refused_by_name():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import logging
 import shutil
@@ -17,7 +16,6 @@ from golden_losses import golden_cases
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 import pz_agents
-from pz_agents import cli
 from pz_agents.errors import AgentError
 from pz_agents.settings.earlier_runs import change_settings, read_settings
 from pz_agents.training import checkpoint
@@ -355,18 +353,6 @@ def test_many_cut_replies_are_told_once_and_a_few_are_not(caplog):
         many.observe({"train/llm_cut": 0.3})
     (record,) = caplog.records
     assert "30% of the replies" in record.message
-
-
-@pytest.mark.parametrize(("answer", "anew"), [("y", False), ("", False), ("n", True)])
-def test_a_terminal_asks_whether_to_go_on(stopped, monkeypatch, capsys, answer, anew):
-    monkeypatch.setattr("sys.stdin", io.StringIO(f"{answer}\n"))
-    assert cli._begins_anew(stopped, 9) is anew
-    assert "Resume from step 4? [Y/n]" in capsys.readouterr().err
-
-
-def test_nothing_is_asked_without_a_checkpoint_and_when_all_is_done(stopped, tmp_path):
-    assert cli._begins_anew(tmp_path, 9) is False
-    assert cli._begins_anew(stopped, 4) is False
 
 
 # Plots and memory.
