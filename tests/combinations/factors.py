@@ -77,7 +77,7 @@ FACTORS = {
         "each": {"eval_episodes": EPISODES, "eval_every": 1},
     },
     "stop": {"early": {"steps": 5, "early_stopping.patience": 2, "early_stopping.min_delta": 99}},
-    "preset": {"smoke": {"preset": "smoke"}, "recommended": {"preset": "recommended"}},
+    "preset": {"smoke": {"preset": "none,smoke"}, "recommended": {"preset": None}},
     "temperature": {"high": {"temperature": 1.5}},
     "stale": {"1": {"max_staleness": 1, "correction": "token_truncate"}},
     "verdict": {"on": {"verdict_episodes": EPISODES}},
@@ -107,7 +107,7 @@ _SHORT_RUN = {"env": GAME, "model": "mini", "steps": 3, "max_turns": 2, "verdict
 _SMALL_GROUPS = {"algorithm": "grpo", "groups_per_step": 2, "group_size": 2, "max_new_tokens": 6}
 _SMALL_SEARCH = {"episodes_per_step": 2, "turns_per_step": 0, "slots": 2, "eval_episodes": 0}
 _SMALL_NETWORK = {
-    "preset": "cpu",
+    "preset": "none,cpu",
     "replay_ratio": 0.5,
     "learner.batch_windows": 4,
     "search.simulations": 4,
@@ -128,7 +128,7 @@ _IN_PRIORZERO = {
 
 def build_values(row):
     """Return the row's settings, as a file for ``--config`` has them."""
-    algorithm, values = row.get("algorithm"), dict(_SHORT_RUN)
+    algorithm, values = row.get("algorithm"), dict(_SHORT_RUN, preset="none")
     if algorithm in SEARCHES:
         values |= _SMALL_SEARCH
         if row.get("preset") != "recommended":
@@ -139,8 +139,10 @@ def build_values(row):
         values |= _SMALL_GROUPS
     for factor in filter(row.get, FACTORS):
         values |= FACTORS[factor][row[factor]]
+    if row.get("then") == "best" or "stop" in row:
+        values["eval_tasks"] = "set_aside"  # as a matrix has it
     if algorithm == "unizero":
-        del values["model"]  # with one it is PriorZero
+        del values["model"]  # it has no prior
     if row.get("agent") == "tools" and "model" in values and row.get("model") != "api":
         values["model"] += "?chat_template=qwen2_5"  # these models' own cannot show tools
     if algorithm == "priorzero":

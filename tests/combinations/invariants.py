@@ -152,6 +152,7 @@ def check_one_score(trial, said):
     in_eval = json.loads(re.findall(r"(?m)^\{.*", output)[-1])
     # A mixture's evaluation has all its games, and that of `learn` has training tasks.
     has_same_tasks = not game and trial.row.get("algorithm") != "learn"
+    has_same_tasks &= settings["eval_tasks"] == "held_out"
     names = ["score_norm", "turns", "sampled_tokens"]
     if "reward" not in trial.row:  # `eval` applies no reward function
         names.append("reward")
