@@ -135,11 +135,24 @@ def write_summary(summary: Entry, language: str) -> str:
     headings = (names[language] for names in columns.values())
     lines = [["", *headings], ["---", *["---:"] * len(columns)]]
     for label, names in summary.get("rows", {}).items():
-        means = (write_mean(board, label, column) for column in columns)
+        means = (write_cell(board, label, column, language) for column in columns)
         lines.append([names.get(language, names["en"]), *means])
     table = "\n".join(f"| {' | '.join(line)} |" for line in lines)
     text = _FIGURE.sub(lambda m: write_mean(board, m[1], m[2]), summary["text"][language])
     return text.strip().format(table=table)
+
+
+def write_cell(board: Leaderboard, label: str, heading: str, language: str) -> str:
+    """Return a row's mean in a column, with pz's additions to its method and what it lacks."""
+    column = {column.short: column for column in board.environments}[heading].name
+    row, mean = {row.label: row for row in board.rows}[label], write_mean(board, label, heading)
+    if mean == ABSENT:
+        return mean
+    marks = [f"+ {part}" for part in dict(row.variants).get(column, "").split(" + ")[1:]]
+    marks += [mark for name, mark in row.no_search if name == column]
+    marks += [] if row.score(column).status == "ranked" else ["no rank"]
+    words = (LIST["words"].get(language, {}).get(mark, mark) for mark in marks)
+    return f"{mean}<br><sub>{', '.join(words)}</sub>" if marks else mean
 
 
 def write_mean(board: Leaderboard, label: str, heading: str) -> str:

@@ -4,6 +4,10 @@
 # The pages in leaderboards/, whose README shows the first. All others are studies.
 main: [grid, models, from-rewards, priorzero, routes, real-math]
 
+# The marks under a score, by language.
+words:
+  zh: {no search: 不搜索, no rank: 无排名}
+
 # Results in prose, in their order on their page.
 #   page: a page of the manual, where it follows the questions; by default both READMEs.
 #   text: by language. It may have {table}, and figures such as {ROW @ COLUMN}.
@@ -44,28 +48,28 @@ summaries:
       en: |
         {table}
 
-        Scores are means of three seeds. [The page of `grid`](leaderboards/grid.md) has their intervals, which are wide in Zork I. In the first four games,
+        Scores are means of three seeds; `+` names what pz adds to a paper's method. [The page of `grid`](leaderboards/grid.md) has their intervals, which are wide in Zork I. In the first four games,
         agents choose among listed commands; UniZero has no language model, and plays only those. A hand rule is a short script that does not learn.
         ALFWorld's asks the initial model, but prefers commands with the task's words, and avoids repeats.
 
         The initial models have about a million weights. Except in Zork I, they first imitated a scripted player: in the last three games a weak one,
         to leave room for RL. In Zork I, PriorZero's model was trained on Jericho games, and that of the RL methods was not.
 
-        - Outside Zork I, most of PriorZero's gain comes from two things that pz adds to the paper's method: a learned advantage estimate, and a penalty on repeated commands. MCTS adds nothing measurable.
+        - Outside Zork I, most of PriorZero's gain comes from two things that pz adds to the paper's method: heads that estimate advantages, and a penalty on repeated commands. MCTS adds nothing measurable, so the trained agents play without it.
         - Zork I is trained and scored in the same game, so the agents memorise one route. They find it by [returning to saved states](docs/algorithms/language-models.md#one-fixed-game), as in Go-Explore.
         - Budgets differ. In Countdown and math, PriorZero picks the best of nine replies; the RL methods reply once, but train on 24 times as many episodes. In Zork I they get 9 to 16 times the turns, and in WebShop 2.4 times the episodes.
-        - The four RL methods tie overall, and gain nothing in WebShop. No method clearly beats a hand rule. R3L's retries do not help here; they do [in a game built for them](docs/algorithms/language-models.md#r3l).
+        - GRPO, OPMD and RAFT tie overall. No RL method gains in WebShop, and no method clearly beats a hand rule. R3L never retried in math, so it has no rank there, or overall. Its retries do not help in the other games; they do [in a game built for them](docs/algorithms/language-models.md#r3l).
       zh: |
         {table}
 
-        分数是三个随机种子的均值。置信区间见 [`grid` 的页面](leaderboards/grid.md)，在 Zork I 中区间很宽。在前四个游戏中，智能体从列出的命令中选择；UniZero 没有语言模型，只能玩这四个。手写规则是不做学习的简短脚本。ALFWorld 的规则会询问初始模型，但偏好含有任务用词的命令，并避免重复。
+        分数是三个随机种子的均值；`+` 标出 pz 在论文方法之上添加的部分。置信区间见 [`grid` 的页面](leaderboards/grid.md)，在 Zork I 中区间很宽。在前四个游戏中，智能体从列出的命令中选择；UniZero 没有语言模型，只能玩这四个。手写规则是不做学习的简短脚本。ALFWorld 的规则会询问初始模型，但偏好含有任务用词的命令，并避免重复。
 
         初始模型约有一百万个参数。除 Zork I 外，它们都先模仿过脚本玩家；后三个游戏的脚本玩家较弱，以便给 RL 留出提升空间。在 Zork I 中，PriorZero 的模型在 Jericho 游戏上训练过，RL 方法的模型则没有。
 
-        - 在 Zork I 之外，PriorZero 的提升主要来自 pz 在论文方法之上添加的两项：学到的优势估计，以及对重复命令的惩罚。MCTS 没有可测的贡献。
+        - 在 Zork I 之外，PriorZero 的提升主要来自 pz 在论文方法之上添加的两项：估计优势的 heads，以及对重复命令的惩罚。MCTS 没有可测的贡献，所以训练后的智能体不做搜索。
         - Zork I 在同一个游戏中训练和评分，所以智能体记住的是一条路线。它们像 Go-Explore 那样，靠[回到保存的状态](docs/algorithms/language-models.md#one-fixed-game)找到这条路线。
         - 各方法的预算不同。在 Countdown 和数学题中，PriorZero 从九个回答中挑选最好的；RL 方法只回答一次，但训练局数是它的 24 倍。在 Zork I 中，RL 方法的回合数是它的 9 至 16 倍；在 WebShop 中，训练局数是它的 2.4 倍。
-        - 总体上四种 RL 方法不分上下，在 WebShop 中都没有提升。没有哪种方法明显胜过手写规则。R3L 的重试在这里没有帮助，但[在为它设计的游戏中](docs/algorithms/language-models.md#r3l)有效。
+        - 总体上 GRPO、OPMD 和 RAFT 不分上下。RL 方法在 WebShop 中都没有提升，也没有哪种方法明显胜过手写规则。R3L 在数学题中从未重试，所以该项和总体都没有排名。它的重试在其他游戏中没有帮助，但[在为它设计的游戏中](docs/algorithms/language-models.md#r3l)有效。
   - suite: from-rewards
     text:
       en: |
@@ -73,13 +77,13 @@ summaries:
 
         - In ALFWorld's unseen rooms, a linear policy that chooses among the listed commands learns from rewards to win {warm start alone @ ALFWorld unseen} %. With goals that people wrote, it wins {warm start alone @ ALFWorld, human goals} %.
           pz's planner trains such a policy as its prior.
-        - In the same rooms, SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % after distillation from such a policy, and {SmolLM2 untaught @ ALFWorld unseen} % before.
+        - In the same rooms, SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % after distillation from such a policy. Before, it wins {SmolLM2 untaught @ ALFWorld unseen} % of the first 50 games.
         - In Sokoban with one box, the planner wins {planner @ Sokoban 6×6} % by searching in a learned model of the game's text. An unguided search in that model wins {blind, 256 @ Sokoban 6×6} %, and play without search {no search @ Sokoban 6×6} %.
       zh: |
         [更多结果](docs/results.md#learning-from-rewards-alone)，均不模仿任何专家：
 
         - 在 ALFWorld 未见过的房间里，从列出的命令中选择的线性策略只靠奖励学习，胜率为 {warm start alone @ ALFWorld unseen} %；目标由人撰写时为 {warm start alone @ ALFWorld, human goals} %。pz 的 planner 会训练这样的策略作为先验。
-        - 在同样的房间里，SmolLM2-135M 从这种策略蒸馏后胜率为 {SmolLM2 taught @ ALFWorld unseen} %，蒸馏前为 {SmolLM2 untaught @ ALFWorld unseen} %。
+        - 在同样的房间里，SmolLM2-135M 从这种策略蒸馏后胜率为 {SmolLM2 taught @ ALFWorld unseen} %；蒸馏前在前 50 局中为 {SmolLM2 untaught @ ALFWorld unseen} %。
         - 在单箱 Sokoban 中，planner 在学到的游戏文本模型中搜索时胜率为 {planner @ Sokoban 6×6} %；在该模型中做无引导的搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
   - suite: real-math
     text:
@@ -95,7 +99,7 @@ summaries:
         **[The warm start](docs/algorithms/warm-start.md)** is the planner's linear prior. Designed on ALFWorld, it learns [from rewards](leaderboards/from-rewards.md) to win {warm start alone @ ALFWorld unseen} % of its unseen games, with
         templated goals, listed commands and 50 turns. With human goals it wins {warm start alone @ ALFWorld, human goals} %.
 
-        **A pretrained model.** Taught by a linear policy [with hindsight labels](docs/algorithms/warm-start.md#lessons), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % with templated goals and no list; untaught, {SmolLM2 untaught @ ALFWorld unseen} %.
+        **A pretrained model.** Taught by a linear policy [with hindsight labels](docs/algorithms/warm-start.md#lessons), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % with templated goals and no list; untaught, {SmolLM2 untaught @ ALFWorld unseen} % of the first 50 games.
 
         **Search.** Planning in pz's text world model wins {planner @ Sokoban 6×6} % of new one-box 6×6 rooms in Sokoban, where it was tuned. The same run
         wins {blind, 256 @ Sokoban 6×6} % with a longer blind search, and {no search @ Sokoban 6×6} % with none. UniZero's latent model wins {latent model @ Sokoban 6×6} %.
@@ -121,7 +125,7 @@ questions:
     row: SmolLM2 taught
     column: ALFWorld unseen
     not_controls: [no search, warm start alone, "SmolLM2's run"]
-    answer: Yes, in about half a CPU-hour. It writes its own commands, and won no game before. It stays far below its teacher.
+    answer: Yes, in about half a CPU-hour. It writes its own commands, and won none of 50 games before. It stays far below its teacher.
   - suite: models
     question: Does the planner keep what SmolLM2-135M knows?
     game: Crates, with new words
@@ -146,21 +150,21 @@ questions:
   - suite: grid
     question: Which method learns what?
     game: Six environments
-    answer: PriorZero learns five games with new tasks, and RL four, but neither clearly beats a hand rule, where there is one. In Zork I, all methods learn a route by returning to reached states.
+    answer: PriorZero with heads learns five games with new tasks, and RL four, but neither clearly beats a hand rule, where there is one. In Zork I, all methods learn a route by returning to reached states.
   - suite: grid
-    question: Does PriorZero improve on its language model?
+    question: Does PriorZero with heads improve on its language model?
     game: ALFWorld
     row: priorzero
     column: ALFWorld
     answer: Yes, by its heads and its loop penalty. MCTS and the teaching add nothing measurable to them here.
   - suite: routes
-    question: Does GRPO learn a text adventure?
+    question: Does GRPO with returns learn a text adventure?
     game: Zork I
     row: grpo
     column: Zork I (Zork1 r119)
     answer: Yes, one route, by returns to reached states and replay. So do OPMD, RAFT and R3L.
   - suite: priorzero
-    question: Does PriorZero learn a text adventure?
+    question: Does PriorZero with Go-Explore learn a text adventure?
     game: Zork I
     row: priorzero adventure
     column: Zork1
@@ -233,7 +237,7 @@ questions:
     page: benchmarks/README.md
     question: Do pz's learner and `backend=trl` learn alike?
     game: Math and ALFWorld
-    answer: Yes. No method's two rows are clearly apart.
+    answer: Yes. No method's two rows are clearly apart. In Math, R3L never retried and has no rank.
   - suite: any-game
     page: docs/algorithms/planner.md
     question: Does the planner learn a puzzle from scratch?

@@ -67,7 +67,8 @@ tables:
       same run. Most lessons come from a tutor, a linear policy fitted to hindsight labels.
       "SmolLM2's run" is the player that this run has chosen.
       Five invalid or repeated commands in a row end an episode. WebShop and the rows untaught, random
-      weights and GRPO play the first 50 tasks. Their published cells have one seed, and no tutor.
+      weights and GRPO play only the first 50 tasks, so they have no rank. Their published cells
+      have one seed, and no tutor.
       Random weights are all trained, and pretrained ones through LoRA.
       In WebShop the model copies its teacher's listed search for the whole instruction.
   - title: Human goals in ALFWorld

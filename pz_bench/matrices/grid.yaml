@@ -7,11 +7,11 @@ name: grid
 title: Seven methods in six environments
 question: Which method learns what, from a small language model?
 answer: >-
-  In the five games with new tasks, PriorZero beats its untaught prior by {priorzero > prior alone @
-  PriorZero's parts} points on average. Its learned heads and its loop penalty earn most of that: MCTS
+  In the five games with new tasks, PriorZero with heads beats its untaught prior by {priorzero >
+  prior alone @ PriorZero's parts} points on average. Its learned heads and its loop penalty earn most of that: MCTS
   adds {frozen prior - frozen prior, no tree @ PriorZero's parts}, and teaching {priorzero - frozen
-  prior @ PriorZero's parts}. In Zork I exploration earns the points, and UniZero, PriorZero and
-  Go-Explore tie at {unizero ~ priorzero ~ go-explore points @ Zork I (Zork1 r119)}.
+  prior @ PriorZero's parts}. In Zork I exploration earns the points, and Go-Explore ties with
+  UniZero and PriorZero, which both use it, at {unizero ~ priorzero ~ go-explore points @ Zork I (Zork1 r119)}.
   With returns to reached states, the four RL methods learn a route worth {grpo | opmd | raft | r3l
   points @ Zork I (Zork1 r119)} points.
 display_names:
@@ -46,7 +46,7 @@ tables:
       Countdown: >-
         Numbers up to 20. Replies have up to 256 tokens, and 112 in RL's training. Hand rule: a blind
         search of 20 tries.
-      Math: Level 1. mini-math writes no readable reflection, so R3L never retries.
+      Math: Level 1.
     note: >-
       Each heading names its model. The bundled ones have about a million weights and, except in
       Zork I, imitated a teacher in their game; the last three were built to leave room for RL.
