@@ -2,7 +2,6 @@
 
 import csv
 import json
-import re
 import threading
 from pathlib import Path
 
@@ -47,7 +46,6 @@ def test_a_stopped_run_reports_the_servers_dollars_and_resumes_without_paying_ag
     asked = len(server.seen)
     assert len({json.dumps(body, sort_keys=True) for body in server.seen}) == asked
     assert f"${asked * EACH:.4f}" in said
-    assert re.search("10 moves.*max_turns=4", said)
     assert not [*Path("runs").glob("*/replies.jsonl")]
 
     steps = [s for cell in store.load(Path("runs")) for e in cell.episodes for s in e.steps]

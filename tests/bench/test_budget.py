@@ -254,7 +254,7 @@ def test_cells_that_take_more_than_was_estimated_are_ended_together_at_the_limit
         ]
         jobs = runner.plan(tmp_path, specs)
         price = {"m": Price(read=0, write=1)}
-        own = limits.expected(specs[0], estimate(specs[0]), price["m"], 0.0).usd
+        own = limits.expected(specs[0], estimate(specs[0]), price["m"]).usd
         limit = 5.0
         assert 2 * own < limit < 2000 * 0.05
         may_not = limits.gate(tmp_path, jobs, Limits(usd=limit), price, 0.0)

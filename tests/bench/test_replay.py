@@ -168,14 +168,13 @@ def test_an_agent_is_refused_without_a_run(tmp_path, capsys):
     assert "run's folder" in capsys.readouterr().err
 
 
-def test_replay_has_seed_0_and_equal_episodes_once(tmp_path, capsys):
+def test_replay_has_the_runs_seed_and_equal_episodes_once(tmp_path, capsys):
     game, run = "tests.agents.go_explore.test_exploring_rules:Road", str(tmp_path / "run")
     values = {"algorithm": "go-explore", "env": game, "seed": 4711, "max_turns": 3, "steps": 1}
     train(settings_of(values | {"turns_per_step": 6, "verdict_episodes": 0}), tmp_path / "run")
     assert cli.main(["view", run, "-e", game, "-n", "3"]) == 0
-    printed, notes = (" ".join(text.split()) for text in capsys.readouterr())
-    assert "seed 0" in printed
-    assert "trained with seed 4711" in notes
+    printed = " ".join(capsys.readouterr().out.split())
+    assert "seed 4711" in printed
     assert "in 3 episodes" in printed
     assert "Same commands and scores as episode 0: 1, 2." in printed
     assert (tmp_path / "run/replay.html").read_text("utf-8").count('"headline"') == 1
