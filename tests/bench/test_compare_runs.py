@@ -18,7 +18,7 @@ RELEASES = Path(__file__).parents[1] / "releases"
 def write_run(folder, wins=None, *, tasks=None, origins=None, columns=None, done=2, **settings):
     """Write the files of a run whose verdict has an episode for each of ``wins``."""
     settings = {"algorithm": "unizero", "env": LINE, "steps": 2, "seed": 0} | settings
-    files = {"config.json": settings, "origins.json": {"origins": origins or {}}}
+    files = {"config.json": settings, "origins.json": {"origins": origins or {"env": "user"}}}
     if wins is not None:
         tasks = [f"t{number}" for number in tasks or range(len(wins))]
         after = columns or {"success": wins, "score": wins}
