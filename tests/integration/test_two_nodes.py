@@ -162,7 +162,11 @@ def test_node_that_joins_later_is_checked(cluster, start, tmp_path):
 
 @pytest.mark.parametrize(
     "command",
-    [(AGENTS, f"{TRAIN} --runtime ray:auto"), (BENCH, f"{MATRIX} --ray auto")],
+    [
+        # With `none`, pz does not try the game to choose the settings.
+        (AGENTS, f"{TRAIN} --runtime ray:auto --set preset=none,smoke"),
+        (BENCH, f"{MATRIX} --ray auto"),
+    ],
     ids=["train", "matrix"],
 )
 def test_missing_data_stops_before_the_first_episode(cluster, start, tmp_path, command):
