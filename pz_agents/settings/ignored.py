@@ -60,7 +60,7 @@ def list_ignored(settings: RunSettings) -> Iterator[str]:
     for path, value in flatten_settings(values):
         name, origin = ".".join(path), settings.origin_of(*path)
         reason = reasons.get(name)
-        if is_frozen and path[0] in ("language_learner", "learner_ranks"):
+        if is_frozen and value is not None and path[0] in ("language_learner", "learner_ranks"):
             reason = "as its language model is frozen"
         is_given = origin.kind == "user" and not origin.is_stored
         if reason and is_given and value != _find_default(settings, path):

@@ -27,7 +27,7 @@ from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
 from pz_bench.scores import portable
 from pz_bench.store.own_files import describe_splits
-from pz_envs._editions import Edition, describe, find_played_edition
+from pz_envs._editions import OTHER_DATA, Edition, describe, find_played_edition
 from pz_envs._fetching import comes_at_first_use
 from pz_envs.catalog import find
 from pz_envs.families import short_name
@@ -92,12 +92,13 @@ def list_added(selection: Selection) -> Iterator[str]:
 
 
 def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield a line for each stand-in, user's file, and repeated cell."""
+    """Yield a line for each stand-in that no row asks for, user's file, and repeated cell."""
     stand_ins = (
         describe_stand_in(job.spec.env, edition)
         for job in jobs
-        if job.state != "not_run" and "release" not in job.spec.env_kwargs
+        if job.state != "not_run"
         if (edition := find_played_edition(job.spec.env, job.spec.env_kwargs, job.parts["data"]))
+        if edition.name.endswith(OTHER_DATA) or not {"release", "source"} & {*job.spec.env_kwargs}
     )
     yield from dict.fromkeys(stand_ins)
     yield from describe_splits([job.spec for job in jobs])
