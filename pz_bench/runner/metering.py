@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.errors import LimitReachedError, ModelError
-from pz_agents.models.metering import Spending, is_recent, list_api_models
+from pz_agents.models.metering import Meter, Spending, is_recent, list_api_models
 from pz_agents.models.prices import price_of
 from pz_agents.models.reply_log import LoggingMeter, wait_for_replies
 from pz_agents.models.reservations import FindWorst
@@ -176,6 +176,8 @@ def meter_cell(folder: Path, spec: CellSpec, model: Any) -> Iterator[None]:
         names[model] = ""
     by_name = {name: CellMeter(folder, name) for name in set(names.values())}
     for metered, name in names.items():
+        if type(metered.meter) is Meter and metered.meter.total.requests:
+            by_name[name].add(metered.meter.total)  # a prior greets its server while it is loaded
         metered.meter = by_name[name]
     meters = list(by_name.values())
     if not meters:
