@@ -60,7 +60,7 @@ def test_sft_on_chats_names_what_is_lost_and_measures_held_out_loss(pz, tmp_path
     chats[3][2] += " pad" * 900
     chats[4][0] += " pad" * 900
     path = write_chats(tmp_path, chats)
-    options = "--steps 1 --set eval_episodes=all --set groups_per_step=3"
+    options = "--model tiny --steps 1 --set eval_episodes=all --set groups_per_step=3"
     said = pz(f"train --algorithm sft --data {path} {options} --out run").err
     rows = len(
         run_mixture(TrainSettings(**json.loads((tmp_path / "run/config.json").read_text())), "eval")

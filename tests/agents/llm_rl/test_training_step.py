@@ -21,8 +21,10 @@ EXAMPLE = Path(__file__).parents[3] / "examples" / "train_loop.py"
 
 
 def settings(**changes):
-    given = {"env": "pz/Countdown-v0", "preset": "tiny-countdown", "steps": 2}
-    return settings_of({**given, "groups_per_step": 4, "group_size": 4, **changes}, "test")
+    given = {"env": "pz/Countdown-v0", "preset": "tiny-countdown", "verdict_episodes": 0}
+    return settings_of(
+        {**given, "steps": 2, "groups_per_step": 4, "group_size": 4, **changes}, "test"
+    )
 
 
 def test_every_trainer_implements_the_contract():
