@@ -196,7 +196,7 @@ def test_trl_ranks_train_on_both_nodes(cluster, start, tmp_path):
     start_node(cluster, "second").write_text(WORDS)
     arguments = f"{TRAIN} --runtime ray:auto --set backend=trl --set learner_ranks=2 --out ranks"
     assert "no update" not in finish(start(AGENTS, arguments))
-    assert sorted(os.listdir(tmp_path / "played")) == ["head", "second"]
+    assert set(os.listdir(tmp_path / "played")) - {"driver"} == {"head", "second"}  # it probes
     lines = read_metrics(tmp_path / "ranks" / "metrics.jsonl")
     assert [line["step"] for line in lines] == [1, 2, 3]
     assert max(line.get("engine_gap", 0) for line in lines) < 1e-3

@@ -133,6 +133,8 @@ def tuned_start(run: Draft) -> Iterator[Choice]:
         if run["algorithm"] != "grpo":  # its relatives differ from it by their scale
             options.pop("scale", None)
         values["options"] = {name: options[name] for name in options if name in known}
+    if values.get("choose") == "whole" and _is_sharded_trl(run):
+        values = {**values, "choose": True}
     if tuning == "fresh":
         yield from _fit_fresh_model(run, values)
     yield Choice(f"{run['model']} in this game", {**table["rl"], **values})
@@ -193,6 +195,8 @@ def reply_format(run: Draft) -> Iterator[Choice]:
         template = run.peek("template") or ("brief" if is_chat else model.template.name)
         if lists := _measure_lists(run, template):
             way = _choose_way(lists, has_engines=bool(run.peek("engines")))
+            if _is_sharded_trl(run):
+                way = not run.peek("engines")
             yield Choice("the model's size and the game's lists of commands", {"choose": way})
     if is_chat:
         yield Choice("whether a chat model chooses from a list", {"template": _find_template(run)})
@@ -217,6 +221,12 @@ def reply_limit(run: Draft) -> Iterator[Choice]:
         tokens = 8 * math.ceil((2 * max((*map(model.count, said), *listed), default=0) or 32) / 8)
     limit = {"max_new_tokens": min(tokens, model.context // 4)}
     yield Choice("the length of this model's replies in this game", limit)
+
+
+def _is_sharded_trl(run: Draft) -> bool:
+    """Return whether TRL trains in processes of its own, which cannot follow `choose=whole`."""
+    has_ranks = (run.peek("learner_ranks") or 1) > 1 or run.peek("runtime") not in (None, "local")
+    return run.peek("backend") == "trl" and (has_ranks or bool(run.peek("engines")))
 
 
 def _probe_games(run: Draft) -> list[Probe]:

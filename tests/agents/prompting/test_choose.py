@@ -280,3 +280,16 @@ def test_a_model_with_a_nan_weight_fails_its_episodes_by_name(name, choose):
     with torch.no_grad():
         broken.network.model.norm.weight[0] = torch.nan
     assert "NaN" in play(broken, 0.0, count=1, choose=choose)[0].error
+
+
+@pytest.mark.parametrize(
+    ("env", "given", "choose"),
+    [
+        ("pz/NumberLine-v0", {}, "whole"),
+        ("pz/NumberLine-v0", {"learner_ranks": 2}, True),
+        ("pz/NumberLine-v0", {"runtime": "ray"}, True),
+        ("pz/ALFWorld-v0", {"learner_ranks": 2, "env_kwargs": {"source": "generated"}}, True),
+    ],
+)
+def test_default_is_a_way_of_choosing_that_trl_can_follow(env, given, choose):
+    assert settings_of({"env": env, "model": "mini", "backend": "trl", **given}).choose == choose
