@@ -96,7 +96,8 @@ METHODS = {
     "r3l": f"--algorithm r3l {CHOOSING} --set options.reflection_tokens=16",
     "react": f"--agent react {RL} --set max_invalid_streak=3",
     "memory": f"--agent ./agents.py:Hinted {CHOOSING}",
-    "latent": f"--algorithm priorzero --preset smoke --model mini --set max_updates=1 {SEARCH}",
+    "latent": f"--algorithm priorzero --preset smoke --model mini --set max_updates=1 {SEARCH}"
+    " --set variant=improve",
     "text": f"--algorithm priorzero --preset smoke --model mini --set world_model=text {SEARCH}",
     "go-explore": "--algorithm go-explore --set turns_per_step=40 --set frontier.grow_to=60",
     "learn": "--algorithm learn --agent ./agents.py:Angler --set agent_kwargs.noise=0.1",
