@@ -21,6 +21,7 @@ from gymnasium.wrappers.vector import RecordEpisodeStatistics
 
 import pz_envs
 from pz_envs import ConfigError, EnvError, InfraError
+from pz_envs._fetching import missing_for
 from pz_envs.checks import _children, interrupt, start_fork
 from pz_envs.pool import AsyncPool
 from pz_envs.vector import PoolVectorEnv, batch_infos
@@ -510,14 +511,14 @@ def _representatives() -> list[Any]:
     """Return the first playable id of each family; one that needs data is marked so."""
     rows = {}
     for row in pz_envs.rows():
-        if row.family not in rows and pz_envs.missing(row) is None:
+        if row.family not in rows and missing_for(row) is None:
             rows[row.family] = row
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("PZ_DATA", raising=False)
         return [
             pytest.param(
                 row.id,
-                marks=[pytest.mark.data] * bool(pz_envs.missing(row))
+                marks=[pytest.mark.data] * bool(missing_for(row))
                 + [pytest.mark.sweep] * (row.family == "textworld"),  # it compiles each game
             )
             for row in rows.values()

@@ -69,7 +69,8 @@ def test_the_root_wheel_asks_for_all_that_the_default_matrix_needs_and_for_no_pa
 
 
 def test_pz_envs_alone_asks_for_no_torch(wheels):
-    assert required_names(wheels, "pz_envs") == {"gymnasium", "numpy", "typer", "rich"}
+    names = {"gymnasium", "numpy", "typer", "rich", "ijson", "math-verify"}
+    assert required_names(wheels, "pz_envs") == names
 
 
 @pytest.mark.parametrize("package", PACKAGES)

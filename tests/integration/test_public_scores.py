@@ -43,10 +43,10 @@ def test_eval_takes_the_games_limit_or_pays_at_its_own_and_says_so(flag, score):
     assert ("turn limit of 64" in result.stderr) == bool(flag)
 
 
-def test_status_counts_a_repeated_task_once_as_the_table_does(tmp_path):
+def test_status_has_the_tables_mean_over_episodes(tmp_path):
     value = measure("random", "pz/NumberLine-v0", 40, runs := tmp_path / "runs")
     status = read_status(runs, *list_cells(runs))
-    assert status.task_success == pytest.approx(value, abs=1e-6) != status.success
+    assert status.task_success == pytest.approx(value, abs=1e-6) == status.success
 
 
 def test_a_notebooks_game_gets_text_in_the_cells_process(tmp_path, monkeypatch):
