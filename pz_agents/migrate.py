@@ -196,9 +196,8 @@ def upgrade_template(
 
 def upgrade_origins(saved: Mapping[str, str]) -> dict[str, str]:
     """Return a run's ``origins.json``. Up to format 12, pz's own choices counted as presets."""
-    chosen = ("match ", "model ", "preset recommended", "preset auto", "preset standard")
-    if saved.get("preset") != "user":
-        chosen += ("preset cpu",)
+    implied = () if saved.get("preset") == "user" else ("preset cpu",)
+    chosen = ("match ", "model ", "preset recommended", "preset auto", "preset standard", *implied)
     return {name: "rule" if text.startswith(chosen) else text for name, text in saved.items()}
 
 

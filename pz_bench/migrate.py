@@ -218,10 +218,9 @@ def _derive_evaluation(spec: Values) -> Values:
     Its ``mean`` is the one that 0.11.0 took for the game.
     """
     env = spec["env"]
+    mean = "tasks" if env.startswith("pz/") else None
     if "draw" in spec.get("env_kwargs", {}) or env.startswith("pz_bench.word_games:"):
         mean = "episodes"
-    else:
-        mean = "tasks" if env.startswith("pz/") else None
     names = ("env", "env_kwargs", "agent_kwargs", "tasks", "protocol", "seed")
     limits = ("turns", "tokens", "seconds", "invalid_streak", "repeats")
     evaluation = {name: spec[name] for name in names if name in spec}
@@ -511,7 +510,6 @@ def _list_wrong_parts(cell: _OldCell) -> Iterable[str]:
         yield ALGORITHM
     for name, corrected, part, is_touched in _KNOWN_ERRORS:
         release = (part == GRADING and values.get("regraded")) or values.get("release", "")
-        is_tested = is_touched is not None and is_before(release, corrected)
-        is_tested = is_tested and name not in cell.identity.get("corrections", ())
-        if name in values.get("changes", ()) or (is_tested and is_touched(cell)):
+        is_old = is_before(release, corrected) and name not in cell.identity.get("corrections", ())
+        if name in values.get("changes", ()) or (is_touched and is_old and is_touched(cell)):
             yield part

@@ -66,8 +66,8 @@ def _check_code(options: Mapping[str, Any], *runs: Path | None) -> None:
     """Refuse code in the folder of a run whose settings are taken over, unless it is named."""
     file = read_config(Path(options["config"])) if options["config"] else {}
     given = [options, file, parse_assignments(options["settings"])]
-    resume = options["resume"]
-    for run in filter(None, (*runs, resume not in ("auto", "never", "must") and Path(resume))):
+    named = None if options["resume"] in ("auto", "never", "must") else Path(options["resume"])
+    for run in filter(None, (*runs, named)):
         check_stored_code(run, given)
 
 

@@ -33,8 +33,8 @@ def check_returns(settings: TrainSettings, *, plays: bool = True) -> bool:
     """
     obstacle: str | None = settings.origin_of("return_to_states").reason
     if settings.return_to_states:
-        games = [(share.env, settings.env_kwargs) for share in (settings, *settings.envs)]
-        games = [] if settings.datasets else games
+        envs = [] if settings.datasets else [settings.env, *(share.env for share in settings.envs)]
+        games = [(env, settings.env_kwargs) for env in envs]
         obstacle = find_obstacle(settings.algorithm, settings.agent, games, probes=plays)
     if obstacle:
         warn_once(f"training does not return to states (`return_to_states`): {obstacle}")

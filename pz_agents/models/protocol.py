@@ -324,7 +324,7 @@ class Chatting:
     @overload
     def chat(self, messages: Sequence[Sequence[Message]], **options: Any) -> list[str]: ...
 
-    def chat(
+    def chat(  # type: ignore[misc]  # the overloads leave the options to this signature
         self: Any,
         messages: Any,
         *,

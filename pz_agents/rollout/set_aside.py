@@ -17,10 +17,10 @@ _FAR_SEED = 2**29
 
 
 class SetAside(NamedTuple):
-    """Of a game's training ``tasks``, the first ``count`` are played by ``episodes`` episodes."""
+    """Of a game's training ``tasks``, the first ``kept`` are played by ``episodes`` episodes."""
 
     tasks: int
-    count: int
+    kept: int
     episodes: int
 
     @property
@@ -30,7 +30,7 @@ class SetAside(NamedTuple):
 
     def avoid(self, seed: int) -> int:
         """Return a training seed near ``seed`` whose task is not set aside."""
-        return seed - seed % self.tasks + self.count + seed % (self.tasks - self.count)
+        return seed - seed % self.tasks + self.kept + seed % (self.tasks - self.kept)
 
 
 def set_tasks_aside(make: MakeEnv, env_id: str, episodes: int | Literal["all"]) -> SetAside:

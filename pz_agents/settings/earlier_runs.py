@@ -85,7 +85,7 @@ def names_tasks(given: Mapping[str, Any]) -> bool:
 
 def read_tasks(before: Any, given: Mapping[str, Any]) -> dict[str, Any]:
     """Return the game of the run in ``--from``, unless ``given`` names other tasks."""
-    if before is None or getattr(before, "datasets", ()) or names_tasks(given):
+    if before is None or getattr(before, "datasets", None) or names_tasks(given):
         return {}
     return {"env": before.env, "env_kwargs": before.env_kwargs}
 

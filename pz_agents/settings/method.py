@@ -79,8 +79,7 @@ def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Meth
         sources.append(_choose_variant(known))
     selection = {**given, **merge_sources(sources).values}
     kind = find_trainer(selection).Settings
-    given = kind._read_given(nest_model(kind, given))
-    return Method(trainer_name(selection), kind, sources), given
+    return Method(trainer_name(selection), kind, sources), kind._read_given(nest_model(kind, given))
 
 
 def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:

@@ -91,7 +91,7 @@ def read_stored_run(config: Path, run: Path) -> StoredRun:
     above = config.resolve().parents[1:3] if config.parent != run else ()
     home = next((folder.parent for folder in above if folder.name == "checkpoints"), run)
     try:
-        stored = upgrade_origins(read_json(home / ORIGINS)["origins"])
+        stored: Any = upgrade_origins(read_json(home / ORIGINS)["origins"])
         origins = {tuple(name.split(".")): Origin(*stored[name].split(" ", 1)) for name in stored}
     except (PzError, LookupError, TypeError, AttributeError):  # a run can do without the file
         return StoredRun(values, {})

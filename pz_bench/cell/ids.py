@@ -114,8 +114,7 @@ def identity(spec: Spec) -> dict[str, Any]:
         versions[installed.dist.name] = installed.dist.version
     command = "" if spec.trained_on else command_of(spec.algorithm, spec.train)
     options = spec.train.get("agent_kwargs", {}) if trained else spec.agent_kwargs
-    program_files = command and hash_inputs(command, options)
-    optional = {PROGRAM_FILES: program_files}
+    optional: dict[str, Any] = {PROGRAM_FILES: command and hash_inputs(command, options)}
     optional["model_defaults"] = not command and _list_model_defaults(spec)
     optional[DEFAULT_TASKS] = find_family(find(spec.env).family)._default_tasks
     return {name: part for name, part in optional.items() if part} | {

@@ -157,7 +157,8 @@ def _find_column(written: Mapping[str, Any], env: str, cells: Sequence[CellSpec]
     """Return the keys with which a row plays the matrix's game, with what its runs add."""
     columns = (spec.env_kwargs for spec in cells if spec.env == env and not spec.trained_on)
     wider = (kwargs for kwargs in columns if written.items() <= kwargs.items())
-    return {"env_kwargs": dict(min(wider, key=len, default=written)), "exact_game": True}
+    narrowest = min(wider, key=len, default=written)
+    return {"env_kwargs": dict(narrowest), "exact_game": True}
 
 
 def _fit_options(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:

@@ -93,8 +93,8 @@ def train_in_column(spec: CellSpec) -> CellSpec:
 def follow_runs(cells: Sequence[CellSpec], runs: Runs) -> list[CellSpec]:
     """Return the cells in their order, each with the limits and the decoding of its column."""
     columns: dict[str, list[_Run]] = {}
-    for run in filter(None, runs):
-        columns.setdefault(column_key(run.spec), []).append(run)
+    for leader in filter(None, runs):
+        columns.setdefault(column_key(leader.spec), []).append(leader)
     followed = []
     for spec, run in zip(cells, runs, strict=True):
         leaders = columns.get(column_key(spec), [])

@@ -105,13 +105,14 @@ class CellNeeds:
 
 
 def _locate_server(model: str) -> tuple[str, int, str]:
-    """Return an API model's host and port, and the variable that holds its key."""
+    """Return an API model's host and port, and the variable that holds its key, if any."""
     from pz_agents.models.openai import parse_spec
+    from pz_agents.models.openai.access import choose_key_variable
 
     _, url, settings = parse_spec(model)
     address = urlsplit(url)
     port = address.port or (HTTPS_PORT if address.scheme == "https" else HTTP_PORT)
-    return address.hostname or "", port, settings.key_env
+    return address.hostname or "", port, settings.key_env or choose_key_variable(url, None) or ""
 
 
 def _connect(host: str, port: int) -> None:

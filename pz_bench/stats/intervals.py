@@ -180,9 +180,9 @@ def combined_interval(parts: Sequence[tuple[float, float, Interval]]) -> Interva
 
 def _resample(matrices: Sequence[Floats], stream: str, resamples: int) -> list[Floats]:
     """Return [B] sums of each [S, I] matrix, weighted by the same draws of seeds and instances."""
-    shape = matrices[0].shape
-    draw = _draw_once if shape[1] <= _MOST_KEPT_INSTANCES else _draw
-    seeds, blocks = draw(*shape, stream, resamples)
+    seed_count, instances = matrices[0].shape
+    draw = _draw_once if instances <= _MOST_KEPT_INSTANCES else _draw
+    seeds, blocks = draw(seed_count, instances, stream, resamples)
     by_seed = np.concatenate(
         [[block @ values.T for values in matrices] for block in blocks], axis=1
     )

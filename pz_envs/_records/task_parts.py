@@ -68,11 +68,11 @@ def join_named(columns: Columns, names: Sequence[str], output: str | None) -> st
 def _join(columns: Columns, parts: Sequence[Options | str | None], question: str) -> str:
     """Return the parts as one text, without options that ``question`` lists already."""
     shown, hashed = [], []
-    for part in filter(None, parts):
+    for part in parts:
         if isinstance(part, Options):
             shown.append(write_options(part.by_letter, question))
             hashed.append(write_options(part.for_split, question))
-        else:
+        elif part:
             shown.append(part)
             hashed.append(part)
     text = "\n\n".join(filter(None, shown))

@@ -188,7 +188,7 @@ def read_cost(answer: Any) -> float | None:
     usage = answer.get("usage") if isinstance(answer, Mapping) else None
     if not isinstance(usage, Mapping):
         return None
-    costs = [usage.get("cost")]
+    costs: list[Any] = [usage.get("cost")]
     if usage.get("is_byok") and isinstance(details := usage.get("cost_details"), Mapping):
         costs.append(details.get("upstream_inference_cost"))  # billed to the user's own key
     if all(isinstance(cost, int | float) and 0 <= cost < math.inf for cost in costs):

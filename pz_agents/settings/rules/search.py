@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from pz_agents.errors import ModelError
 from pz_agents.methods import LEARN
@@ -133,7 +134,7 @@ def game_kind(run: Draft) -> Iterator[Choice]:
     """A method without variants is sized for one fixed game, or for new tasks."""
     algorithm = run["algorithm"]
     if not is_fixed(list_games(run)):
-        own = {"drrn": {"read_instruction": True}, LEARN: {"steps": 20}}.get(algorithm, {})
+        own: Any = {"drrn": {"read_instruction": True}, LEARN: {"steps": 20}}.get(algorithm, {})
         if run["variant"] != "text":
             yield Choice("the game differs between episodes", {"verdict_episodes": 100, **own})
     elif algorithm == "graph":
