@@ -106,7 +106,7 @@ def test_penalty_needs_advantages_over_turns():
 @pytest.mark.slow
 def test_run_updates_by_turns_and_plays_on(tmp_path, caplog):
     prompt = {"well_formed": "{{ turn > 3 }}", "command": "wait"}
-    sizes = {"steps": 2, "groups_per_step": 1, "group_size": 2, "max_turns": 12}
+    sizes = {"preset": "none", "steps": 2, "groups_per_step": 1, "group_size": 2, "max_turns": 12}
     stops = {"max_invalid_streak": 100, "max_repeats": 100}
     train(
         **RUN | sizes | stops | NOTED,
@@ -123,6 +123,6 @@ def test_run_updates_by_turns_and_plays_on(tmp_path, caplog):
     assert (first["turns"], second["version"], second["ignores_penalty"]) == (12, 3, 0)
     assert [first["learning_rate"], second["learning_rate"]] == pytest.approx([1e-4, 5e-5])
     assert "well-formed 75%" in step_line(first | {"seconds": 1.0})
-    assert "whether `well_formed` rises" in caplog.text
+    assert "actions were invalid" in caplog.text
     turn = read_metrics(tmp_path / "rollouts.jsonl")[0]["turns"][0]
     assert turn["command"] == "wait" != turn["reply"]

@@ -114,7 +114,7 @@ def test_a_line_comes_while_nothing_returns(monkeypatch):
 
 def test_invalid_and_cut_replies_are_reported_within_the_step_and_once(tmp_path, micro, caplog):
     values = {"env": LINE, "model": str(micro), "template": "compact", "max_new_tokens": 2}
-    values |= {"groups_per_step": 4, "group_size": 4, "max_turns": 2}
+    values |= {"preset": "none", "groups_per_step": 4, "group_size": 4, "max_turns": 2}
     for steps in (1, 2):
         train(settings_of(values | {"steps": steps}), tmp_path)
     assert "8 of the last 8 actions were invalid" in caplog.text
