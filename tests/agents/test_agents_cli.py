@@ -401,11 +401,12 @@ def test_plan_prints_what_the_docs_show_and_its_advice_can_be_pasted(run):
     shown = run(*words, "study,alfworld,qwen2.5-7b,8x80gb-7b", "--set", "options.beta=0.01")
     assert shown.returncode == 0
     assert f"options.beta=0.01\n{shown.stdout}```" in page
-    refused = run(*words, "study,alfworld,qwen2.5-7b")
+    words += ["none,study,alfworld,qwen2.5-7b", "--set", "max_new_tokens=512"]  # on one card
+    refused = run(*words)
     assert refused.returncode == 2
     assert refused.stderr in page
     advised = refused.stderr.rpartition(": ")[2].split()
-    assert run(*words, "study,alfworld,qwen2.5-7b", *advised).returncode == 0
+    assert run(*words, *advised).returncode == 0
 
 
 def test_train_refuses_a_model_that_cannot_fit_before_it_writes_anything(run, tmp_path):

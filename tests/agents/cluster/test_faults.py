@@ -39,6 +39,7 @@ from pz_agents.sdk.loading import load_agent
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
+from pz_agents.training.run_folder import LOCK
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Action
 from pz_envs.errors import DataError, InfraError
@@ -215,6 +216,7 @@ def test_a_second_run_in_the_same_folder_is_refused_and_a_dead_one_is_no_obstacl
     try:
         assert child.stdout.readline() == b"held\n"
         told = rf"open in process {child.pid} on {os.uname().nodename} that plays and trains"
+        (tmp_path / LOCK).touch()
         (tmp_path / "config.json").write_text("of the run that goes on")
         half = tmp_path / "checkpoints" / "step_000001"
         half.mkdir(parents=True)

@@ -128,7 +128,7 @@ def test_eval_warns_of_an_agent_that_changes():
 def test_code_that_came_with_a_run_is_run_only_on_request():
     Path("run").mkdir()
     Path("mine.py").rename("run/mine.py")
-    train(**VAULT | {"steps": 1}, agent="run/mine.py:Learning", out="run")
+    run.train(settings_of(VAULT | {"steps": 1, "agent": "run/mine.py:Learning"}), Path("run"))
     with pytest.raises(AgentError, match="only on request"):
         load_agent("run")
     assert load_agent("run", kwargs={"agent": "run/mine.py:Learning"})
