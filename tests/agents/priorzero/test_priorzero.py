@@ -59,6 +59,7 @@ def common(**changes):
         "search": {"simulations": 6},
         "branching": 4,
         "eval_episodes": 0,
+        "verdict_episodes": 0,
         "save_every": 1,
         "keep_checkpoints": 9,
     } | changes

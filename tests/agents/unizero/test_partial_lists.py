@@ -29,6 +29,7 @@ class SlowLists(TextEnv):
 def test_a_run_counts_the_lists_that_took_too_long_also_after_a_resume(tmp_path, caplog):
     run = {"algorithm": "go-explore", "env": f"{__name__}:SlowLists", "out": tmp_path}
     run |= {"turns_per_step": 12, "max_turns": 6, "eval_every": 1, "verdict_episodes": 2}
+    run["frontier"] = {"grow_to": 0}
     for steps in (1, 2):
         train(**run, steps=steps)
         assert f"in {4 * steps} of {12 * steps} training turns so far" in caplog.text
@@ -43,6 +44,7 @@ def test_a_run_counts_the_lists_that_took_too_long_also_after_a_resume(tmp_path,
 def test_a_run_in_which_every_list_times_out_walks_on_by_the_exits(tmp_path, caplog):
     hasty = {"admissible_mode": "quick", "isolated": False, "timeout_s": 1e-9}
     sizes = {"steps": 4, "turns_per_step": 10, "max_turns": 10, "verdict_episodes": 0}
+    sizes["preset"] = "none"
     train(algorithm="go-explore", env=DETECTIVE, env_kwargs=hasty, out=tmp_path, **sizes)
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]
     assert (last["partial_lists"], last["failed_episodes"]) == (40, 0)
