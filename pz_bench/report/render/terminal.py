@@ -201,7 +201,9 @@ def _without_intervals(table: Table) -> Table:
 
     def narrow(note: str) -> str:
         whole = re.sub(r"([\d.]+) %", lambda rate: f"{float(rate[1]):.0f}%", note)
-        return textwrap.fill(whole, _NOTE_WIDTH, break_long_words=False)
+        joined = re.sub(r"(\+|\bno) ", r"\1\0", whole)  # "+ heads" and "no search" stay whole
+        lines = textwrap.fill(joined, _NOTE_WIDTH, break_long_words=False, break_on_hyphens=False)
+        return lines.replace("\0", " ")
 
     def shorten(cell: Cell) -> Cell:
         return replace(cell, text="".join(split_interval(cell)[::2]), note=narrow(cell.note))
