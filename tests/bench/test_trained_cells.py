@@ -54,7 +54,7 @@ def jobs(tmp_path):
 
 
 def after_step(monkeypatch, step, action):
-    def progress(self, phase, done, total):
+    def progress(self, phase, done, total, **_):
         if (phase, done) == ("train", step):
             action()
 
