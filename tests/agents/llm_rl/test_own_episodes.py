@@ -74,6 +74,7 @@ SAMPLER = grpo.GRPO._replace(program=draw_from_state, state=Last)
 DRAWN = grpo.GRPO._replace(program=draw_tasks, credit=draw_credit, loss=draw_loss)
 """
 SMALL = {"env": "pz/NumberLine-v0", "groups_per_step": 2, "group_size": 2, "max_new_tokens": 4}
+SMALL |= {"preset": "none", "steps": 2}
 PROMPT = {"user": "{% for past in history %}{{ past.command }};{% endfor %}{{ observation }} Go."}
 PLAYERS = [
     {"template": "brief", "agent_kwargs": {"history": 1}},
@@ -88,7 +89,7 @@ def run(micro, tmp_path):
 
     def run(name, folder="run", **changes):
         values = {"algorithm": f"{tmp_path}/mine.py:{name}", "model": str(micro), "max_turns": 2}
-        train(settings_of({**SMALL, **values, "steps": 2, **changes}, __name__), tmp_path / folder)
+        train(settings_of({**SMALL, **values, **changes}, __name__), tmp_path / folder)
         return read_metrics(tmp_path / folder / "metrics.jsonl")
 
     return run

@@ -99,6 +99,7 @@ def settings(micro, tmp_path):
 
     def make(**changes):
         values = {
+            "preset": "none",
             "algorithm": f"{tmp_path}/mine.py:MINE",
             "env": "pz/NumberLine-v0",
             "model": str(micro),
