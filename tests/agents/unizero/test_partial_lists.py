@@ -44,7 +44,6 @@ def test_a_run_counts_the_lists_that_took_too_long_also_after_a_resume(tmp_path,
 def test_a_run_in_which_every_list_times_out_walks_on_by_the_exits(tmp_path, caplog):
     hasty = {"admissible_mode": "quick", "isolated": False, "timeout_s": 1e-9}
     sizes = {"steps": 4, "turns_per_step": 10, "max_turns": 10, "verdict_episodes": 0}
-    sizes["preset"] = "none"
     train(algorithm="go-explore", env=DETECTIVE, env_kwargs=hasty, out=tmp_path, **sizes)
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]
     assert (last["partial_lists"], last["failed_episodes"]) == (40, 0)
