@@ -23,7 +23,7 @@ def settings(**changes):
     values = {"env": "pz/NumberLine-v0", "envs": [SOKOBAN], "model": "mini", "choose": "whole"}
     values |= {"steps": 2, "groups_per_step": 4, "group_size": 4, "max_turns": 5}
     values |= {"learning_rate": 1e-4, "max_new_tokens": 8, "eval_episodes": 3, "save_every": 1}
-    return settings_of(values | changes, "test")
+    return settings_of(values | {"verdict_episodes": 0} | changes, "test")
 
 
 @pytest.mark.parametrize(("weights", "tasks"), [([1, 1], 1), ([1, 3], 4), ([5, 1, 0.1], 7)])

@@ -127,7 +127,7 @@ def test_uniform_kl_lifts_a_dead_command():
 
 @pytest.mark.slow
 def test_killed_run_resumes_to_the_same_bytes(tmp_path):
-    values = {"env": f"{GAME}:Boxes", "preset": "recommended", **SHORT}
+    values = {"env": f"{GAME}:Boxes", "algorithm": "grpo", **SHORT}
     whole = train_both(build(**values), tmp_path / "whole")
     command = [sys.executable, "-c", KILLED.format(values=values), tmp_path / "killed"]
     assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
