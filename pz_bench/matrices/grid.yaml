@@ -193,7 +193,6 @@ adjust:
   - {algorithm: *rl, env: pz/WebShop-v0, row_label: "{algorithm}", train: {steps: 12, groups_per_step: 8}}
   - {algorithm: *rl, env: "pz/ScienceWorld*", train: {steps: 12, groups_per_step: 4, group_size: 4}}
   - {algorithm: *rl, env: pz/Zork1-v0, train: {group_size: 4}}
-  - {algorithm: "*zero*", env: "pz/ScienceWorld*", train: {steps: 12, episodes_per_step: 16}}
   # In a fixed game, `recommended` for a CPU freezes priorzero's prior.
   - {algorithm: priorzero, env: pz/Zork1-v0, players: *parts}
   # A served prior is frozen everywhere, so the rows priorzero and frozen prior become one.
@@ -202,6 +201,9 @@ adjust:
     label: priorzero
     train: {wm_llm_ratio: 1.0}
     players: *parts
+  # The parts are those of UniZero's world model, also with a model that does not know the game.
+  - {algorithm: priorzero, train: {world_model: latent}}
+  - {algorithm: "*zero*", env: "pz/ScienceWorld*", train: {steps: 12, episodes_per_step: 16}}
   # The preset's rate for this model is for batches of 128 episodes.
   - {row_label: "grpo, 320*", model: mini-math, train: {learning_rate: 2.0e-4}}
   # A model decodes alike before and after training.

@@ -14,6 +14,7 @@ from pz_bench.runner.refusals import explain_refusal
 from tests.support.chat_prior import ChatPrior, small_run
 
 METHODS = ("unizero", "priorzero", "priorzero-ppo", "grpo", "opmd", "raft", "r3l")
+SCIENCE = "pz/ScienceWorld-FindNonLivingThing-v0"
 API = "openai:m@http://127.0.0.1:9/v1"
 EACH = "*=0,100000"
 """A price at which each reply of ``ChatPrior`` costs $0.10."""
@@ -67,7 +68,15 @@ def test_a_served_model_takes_the_rows_that_do_not_train_it():
     controls = {"zeroshot", "random", "webshop-rule", "blind-search", "go-explore"}
     assert left == {"unizero", "priorzero", *controls}
     searches = [spec.env for spec in cells if spec.algorithm == "priorzero" and spec.trains]
-    assert searches.count("pz/Math-v0") == 1
+    assert searches.count("pz/Math-v0") == searches.count(SCIENCE) == 1
+
+
+@pytest.mark.slow
+def test_a_model_that_does_not_know_the_games_keeps_the_latent_world_model():
+    grid = load_matrix("grid", ["seeds=[0]", "episodes=2", "models=[tiny]"])
+    frozen = tuple(row for row in grid.rows if row.label == "frozen prior")
+    cells = expand(grid.model_copy(update={"rows": frozen}))
+    assert {training_settings(spec).variant for spec in cells} == {"improve"}
 
 
 @pytest.mark.slow
