@@ -86,9 +86,7 @@ def test_cells_of_85e0d64_stay_in_their_table_beside_the_new_ones(open_sample, c
     runs = open_sample("85e0d64")
     old = listed(runs)
     assert main(PLAN) == 0
-    assert "seed 0 and 1 more: the stored result was measured by release 85e0d64" in (
-        capsys.readouterr().err
-    )
+    assert "seed 0 and 1 more: release 85e0d64 played other tasks" in (capsys.readouterr().err)
     assert main(RUN) == 0
     assert "to be measured again" in capsys.readouterr().err
     assert main(RUN) == 0
