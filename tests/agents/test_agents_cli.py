@@ -342,7 +342,7 @@ def test_ctrl_c_exits_130_with_a_checkpoint_and_the_same_command_goes_on(run, mi
     out = tmp_path / "run"
     arguments = command(
         "train", "--env", "pz/Countdown-v0", "--model", str(micro), "--steps", "60",
-        "--out", str(out), *SMALL, "--set", "save_every=1000",
+        "--out", str(out), *SMALL, "--set", "save_every=1000", "--preset", "none",
     )  # fmt: skip
     process = subprocess.Popen(arguments, stderr=subprocess.PIPE, text=True, env=os.environ)
     assert process.stderr is not None
@@ -363,13 +363,14 @@ def test_ctrl_c_exits_130_with_a_checkpoint_and_the_same_command_goes_on(run, mi
 
 
 @pytest.mark.slow
-def test_a_terminal_is_asked_and_shown_a_bar_with_the_epoch(run, micro, tmp_path):
+def test_a_terminal_is_shown_a_bar_with_the_epoch(run, micro, tmp_path):
     data = tmp_path / "sums.jsonl"
     data.write_text("".join(f'{{"prompt": "Say {n}.", "answer": {n}}}\n' for n in range(4)))
     arguments = (
         "train", "--algorithm", "ppo", "--model", str(micro), "--out", str(tmp_path / "run"),
         "--set", f"datasets=[{{path: {data}, output: answer}}]", "--set", "groups_per_step=2",
         "--set", "group_size=1", "--set", "max_new_tokens=3", "--preset", "none",
+        "--set", "verdict_episodes=0",
     )  # fmt: skip
     assert run(*arguments, "--epochs", "0.5").returncode == 0
     ours, theirs = pty.openpty()

@@ -115,6 +115,7 @@ _SMALL_NETWORK = {
 _TRAINED_PRIOR = {
     "wm_llm_ratio": 0.5,
     "phase": "sequential",
+    "language.kind": "own",
     "language_learner.microbatch": 2,
     "language_learner.accumulate": 1,
 }

@@ -59,6 +59,7 @@ def main(model: str, out: str) -> None:
         group_size=4,
         max_new_tokens=6,
         max_turns=2,
+        verdict_episodes=0,
         runtime=f"ray:{cluster.address}",
         workers=1,
         engines=1,

@@ -70,6 +70,7 @@ def settings(model: Path | str, **changes: Any) -> TrainSettings:
         "max_new_tokens": 6,
         "max_turns": 4,
         "save_every": 1,
+        "verdict_episodes": 0,
         **changes,
     }
     return TrainSettings(**given)

@@ -180,6 +180,7 @@ def test_a_run_whose_cluster_is_lost_stops_with_its_last_whole_step_and_goes_on(
     words = ["--env", "pz/Countdown-v0", "--model", str(micro), "--steps", "3", "--out", str(out)]
     for setting in (
         "preset=none",
+        "verdict_episodes=0",
         "groups_per_step=1",
         "group_size=2",
         "max_new_tokens=4",
