@@ -218,6 +218,8 @@ def check_effect(trial, said):
         # In their one turn, `react` also replaces all in which templates differ.
         idle = ("choose", "template") if trial.row.get("agent") == "react" else ("choose",)
         factors = [factor for factor in factors if factor not in idle]
+    if (trial.read("run/config.json").get("language") or {}).get("kind") == "learned":
+        factors = [factor for factor in factors if factor != "template"]  # it has no prompt
     if not factors or NO_UPDATE in said or trial.row.get("algorithm") == "learn":
         return
     factor = random.Random(name_row(trial.row)).choice(factors)
