@@ -261,7 +261,8 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     if spec.sft:
         policy = _checked_policy(store.parent_folder(folder, "sft"))
         settings = settings.model_copy(update={"model": str(merge_adapter(policy.resolve()))})
-    if settings.verdict_episodes is None:  # the cell has its own evaluation
+    is_asked = settings.origin_of("verdict_episodes").kind in ("user", "preset")
+    if not (is_asked and settings.verdict_episodes):  # the cell has its own evaluation
         settings = settings.model_copy(update={"verdict_episodes": 0})
     # The leaderboard has the curves, so a run that is not kept whole needs no plots of its own.
     before = draws_plots.set(keeps_checkpoints(spec))
