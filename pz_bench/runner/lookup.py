@@ -33,6 +33,7 @@ from pz_bench.cell.given import (
 )
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.outline import align_outputs, outline_of
+from pz_bench.cell.spec import CHOSEN
 from pz_bench.cell.training import align_training
 from pz_bench.runner.allowance import api_models
 from pz_bench.store.file_changes import FileChanges
@@ -141,6 +142,7 @@ class Lookup:
         if not cells:
             return None
         given, written = list_given(spec, parts), write_out(spec, parts)
+        chosen = spec.train.keys() & {CHOSEN, *spec.train.get(CHOSEN, ())}
         exact = {cell.id for cell in cells if _has_settings(cell, spec, parts)}
 
         def fits(cell: store.CellResult) -> bool:
@@ -152,6 +154,7 @@ class Lookup:
             if os.path.basename(stored["algorithm"]) == written["algorithm"]:
                 unnamed.add("algorithm")  # the same file, named by a relative path
             stored |= {name: written[name] for name in unnamed}
+            stored["train"] = {name: written["train"][name] for name in chosen} | stored["train"]
             is_same = is_equivalent(stored, written) or (is_given and not _is_edited(cell, spec))
             return is_same and cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)
 

@@ -11,7 +11,7 @@ import typer
 from pz_bench import cli, panel, report, store
 from pz_bench.cli import main
 from pz_bench.matrix import selection
-from pz_envs import catalog
+from pz_envs import _fetching
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs.errors import DataError
 
@@ -78,7 +78,7 @@ def test_a_first_run_in_a_checkout_keeps_the_published_table_and_says_what_is_ne
 def test_run_fetches_before_it_decides_on_optional_rows_and_plan_does_not(monkeypatch, no_pages):
     fetched = []
     monkeypatch.setattr(selection, "fetch_if_free", lambda env, kwargs: fetched.append(env))
-    monkeypatch.setattr(catalog, "missing", lambda row: None if row.id in fetched else "Not here.")
+    monkeypatch.setattr(_fetching, "missing", lambda row: None if row.id in fetched else "Absent.")
     Path("m.yaml").write_text("rows: {algorithms: random, environments: pz/EZPoints-v0}")
     words = ["--matrix", "m.yaml", "--set", "optional=true", "-n", "1"]
     assert (main(["plan", *words]), fetched) == (cli.USAGE, [])

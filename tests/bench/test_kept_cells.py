@@ -11,9 +11,11 @@ from gymnasium.envs.registration import EnvSpec, registry
 from old_cells import store_old_cell
 
 from pz_agents.settings import presets
+from pz_agents.settings.rules import policy
 from pz_agents.training.run import write_settings
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, ids, training_settings
+from pz_bench.cell.spec import drop_chosen
 from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix, loading
 from pz_bench.matrix.selection import read_options
@@ -31,7 +33,7 @@ import json, urllib.request
 
 def solve(task, base_url):
     print(task, file=open("log.txt", "a"), flush=True)
-    body = {"messages": [{"role": "user", "content": open("prompt.txt").read() + task}]}
+    body = {"messages": [{"role": "user", "content": open("prompt.md").read() + task}]}
     urllib.request.urlopen(base_url + "/chat/completions", json.dumps(body).encode())
     return "+"
 """
@@ -62,7 +64,7 @@ def upgrade(monkeypatch):
 
 @pytest.fixture
 def retune(monkeypatch):
-    """Return a function that halves the learning rate of every preset."""
+    """Return a function that changes the learning rate of every preset and rule."""
 
     def halve(values):
         rate = values.get("learning_rate")
@@ -72,6 +74,8 @@ def retune(monkeypatch):
     def retune():
         read = presets._read
         monkeypatch.setattr(presets, "_read", lambda file: halve(read(file)))
+        for name in ("reinforcement_rate", "imitation_rate"):
+            monkeypatch.setattr(policy, name, lambda *_, **__: 7e-5)
 
     return retune
 
@@ -109,7 +113,7 @@ def test_a_finished_matrix_outlasts_new_libraries_a_move_and_a_new_default(
         return [Path(cell["algorithm"]).name for cell in cells if cell["state"] == "owed"]
 
     Path("mine.py").write_text(AGENT)
-    Path("prompt.txt").write_text("Be brief. ")
+    Path("prompt.md").write_text("Be brief. ")
     Path("reward.py").write_text("def reward(completions, **more): return [0.5] * len(completions)")
     with StrictServer() as api:
         trained = ROW | {"train": TRAIN | {"reward_function": "./reward.py:reward"}}
@@ -131,14 +135,14 @@ def test_a_finished_matrix_outlasts_new_libraries_a_move_and_a_new_default(
         assert {score.status for row in board.rows for score in row.scores} == {"ranked"}
         assert "Measured with other defaults: grpo" in report.to_markdown(board)
 
-        for name, row in (("prompt.txt", "mine.py:solve"), ("mine.py", "mine.py:solve")):
+        for name, row in (("prompt.md", "mine.py:solve"), ("mine.py", "mine.py:solve")):
             before = Path(name).read_text()
             Path(name).write_text(before + "# edited\n")
             assert pending() == [row]
             Path(name).write_text(before)
         assert pending() == []
-        Path("prompt.txt").write_text("Think. ")
-        assert "the file `prompt.txt` changed" in run()
+        Path("prompt.md").write_text("Think. ")
+        assert "the file `prompt.md` changed" in run()
         assert len(api.seen) == 4
     Path("reward.py").write_text("def reward(completions, **more): return [1] * len(completions)")
     assert pending() == ["grpo"]
@@ -218,7 +222,9 @@ def test_a_built_in_row_that_a_release_trains_otherwise_keeps_its_cell(
 def test_cells_of_format_6_are_found_with_other_libraries_and_defaults(upgrade, retune):
     (stored,) = finish(plan(), release="0.6.0")
     values = json.loads((file := RUNS / stored / store.CELL).read_text())
-    store_old_cell(file.parent, store.read_cell(file.parent), 6)
+    cell = store.read_cell(file.parent)
+    spec = cell.spec.model_copy(update={"train": drop_chosen(cell.spec.train)})
+    store_old_cell(file.parent, replace(cell, spec=spec), 6)
     text = file.read_text()
     upgrade()
     retune()
@@ -360,7 +366,7 @@ def test_a_cell_that_lost_nothing_begins_anew_with_new_libraries(upgrade):
 
 @pytest.mark.slow
 def test_an_unfinished_cell_goes_on_with_its_own_defaults(upgrade, retune, monkeypatch):
-    def stop(self, phase, done, total):
+    def stop(self, phase, done, total, **_):
         if (phase, done) == ("train", 1):
             raise KeyboardInterrupt
 
@@ -379,6 +385,7 @@ def test_an_unfinished_cell_goes_on_with_its_own_defaults(upgrade, retune, monke
     cell, stored = store.read_cell(folder), json.loads((folder / "train/config.json").read_text())
     assert (cell.status, cell.train_metrics["steps"]) == ("done", 2)
     assert stored["learning_rate"] == job.parts["spec"]["train"]["learning_rate"]
+    assert not (folder / "train/verdict.json").exists()
     assert "other libraries" in " ".join(cell.warnings)
 
 
