@@ -27,11 +27,12 @@ def test_adapter_outranks_a_presets_model(tmp_path):
 
 def test_adapter_on_inherited_weights_goes_on(tmp_path):
     train_from(None, tmp_path / "first", model="tiny")
-    assert train_from(tmp_path / "first", tmp_path / "second", **LORA) == "mini-prior"
+    # Unlike --from, `start_from` takes the weights and leaves the preset's name of the model.
+    start = str(tmp_path / "first" / "policy")
+    assert train_from(None, tmp_path / "second", start_from=start, **LORA) == "mini-prior"
     assert "merged-" in train_from(tmp_path / "second", tmp_path / "third", **LORA)
 
 
-def test_other_frozen_model_is_named(tmp_path, caplog):
+def test_frozen_model_is_kept(tmp_path):
     train_from(None, tmp_path, model="tiny", language_learner=None)
-    assert resolve(RUN, "test", from_run=tmp_path).language.model == "mini-prior"
-    assert "--set language.model=tiny" in caplog.text
+    assert resolve(RUN, "test", from_run=tmp_path).language.model == "tiny"
