@@ -88,10 +88,8 @@ class Draft:
     def peek(self, key: str) -> Any:
         """Return a dotted setting as it is so far; None if this method does not have it."""
         value: Any = merge_settings(self._default_values, self._values)
-        default: Any = {
-            name: None if field.is_required() else field.default
-            for name, field in self.kind.model_fields.items()
-        }
+        field = self.kind.model_fields.get(top := key.partition(".")[0])
+        default: Any = {} if field is None or field.is_required() else {top: field.default}
         for name in key.split("."):
             is_section = isinstance(default, Mapping | Settings)
             default = dict(default).get(name) if is_section else None
