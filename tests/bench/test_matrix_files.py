@@ -61,6 +61,7 @@ def test_too_many_episodes_are_refused():
         parse_matrix({"name": "m", "rows": [ROW]}, ["episodes=1000000000"], "m")
 
 
+@pytest.mark.slow
 def test_the_laptop_matrix_keeps_its_cells():
     assert len(expand(load_matrix("laptop"))) == 54
 
