@@ -501,7 +501,7 @@ def test_without_a_language_model_it_is_unizero(tmp_path):
     values = common(steps=2, eval_episodes=1)
     train(written_out(LatentSettings, values), tmp_path / "unizero")
     pure = {"language": None, "learner": values["learner"] | {"max_grad_norm": 10.0}}
-    pure["learner"]["loss"] = {"entropy_weight": 5e-3}
+    pure["learner"]["entropy_weight"] = 5e-3
     pure["replay"] = values["replay"] | {"alpha": 0.6}
     train(written_out(PriorZeroSettings, values | pure), tmp_path / "pure")
     assert same(world_of(tmp_path / "unizero"), world_of(tmp_path / "pure"))
