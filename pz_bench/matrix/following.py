@@ -113,7 +113,8 @@ def column_key(spec: CellSpec) -> str:
 
 def _find_run(spec: CellSpec) -> _Run | None:
     is_run = spec.is_trained or spec.run_method or read_run(spec.model)
-    if spec.protocol or not is_run or not (policy := policy_of(spec)).run:
+    cannot_train = spec.is_trained and (spec.model or "").startswith("openai:")
+    if spec.protocol or not is_run or cannot_train or not (policy := policy_of(spec)).run:
         return None
     is_on_file = bool(policy.record.files)
     path = {name: value for name, value in spec.env_kwargs.items() if is_on_file and name == "path"}
