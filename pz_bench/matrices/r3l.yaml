@@ -10,30 +10,27 @@ defaults:
 rows:
   - environments: [pz/ALFWorld-v0]
     presets: r3l-study,r3l-alfworld
-    algorithms: &five [grpo, opmd, raft, opmd-reweight, r3l]
-    models: &two [Qwen/Qwen2.5-1.5B-Instruct, Qwen/Qwen2.5-7B-Instruct]
+    <<: &players
+      algorithms: [grpo, opmd, raft, opmd-reweight, r3l]
+      models: [Qwen/Qwen2.5-1.5B-Instruct, Qwen/Qwen2.5-7B-Instruct]
     episodes: 140
   - environments: [pz/WebShop-v0]
     presets: r3l-study,r3l-webshop
     env_kwargs: {source: builtin}
-    algorithms: *five
-    models: *two
+    <<: *players
     episodes: 100
   - environments: [pz/ScienceWorld-v0]
     presets: r3l-study,r3l-scienceworld
-    algorithms: *five
-    models: *two
+    <<: *players
     episodes: 1308
   - environments: [pz/DAPOMath-v0]
     presets: r3l-study,r3l-math
-    algorithms: *five
-    models: *two
+    <<: *players
     episodes: 300
     agent_kwargs: {max_new_tokens: 4096}
   - environments: [pz/Countdown-v0]
     presets: r3l-study,r3l-countdown
-    algorithms: *five
-    models: *two
+    <<: *players
     episodes: 1024
     agent_kwargs: {max_new_tokens: 4096}
 adjust:
