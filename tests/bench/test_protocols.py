@@ -170,7 +170,7 @@ def test_a_long_conversation_loses_its_oldest_turns_and_keeps_no_thoughts():
 def test_an_own_protocol_is_stopped_and_resumed_without_paying_twice(run):
     protocol = {
         "list_commands": True,
-        "intercept": [{"pattern": "^wait$", "answer": "Time passes."}],
+        "intercept": [{"pattern": "^wait$", "answer": "Time passes.", "valid": True}],
         "prompt": {"system": "Use {{ commands | sort | join }}", "command": "{{ reply | lower }}"},
     }
     matrix = {
