@@ -159,7 +159,11 @@ def test_a_row_with_hardly_a_usable_reply_says_so_where_it_is_placed(make_cell, 
         for name, value in (("good", 1), ("bad", 0))
     )
     bad = replace(bad, episodes=tuple(replace(e, replies=4, **counts) for e in bad.episodes))
-    for board in (build(bad, is_protocol=True), report.build([good, bad], "s")):
+    placed = build(bad, is_protocol=True)
+    *_, overall = csv.DictReader(as_csv(placed).splitlines())
+    assert (overall["rank"], overall["status"]) == (("", "unranked") if words else ("2", "ranked"))
+    assert ("place 2 of 2" in opening(placed)[0]) == (not words)
+    for board in (placed, report.build([good, bad], "s")):
         top = report.to_markdown(board).partition("<details>")[0]
         assert (words in top, "of its replies were" in top) == (True, bool(words))
 

@@ -36,7 +36,7 @@ def standing_table(standing: StandingTable) -> Table:
             Cell(ABSENT, kind="missing") if row.usd is None else number(_usd(row.usd), row.usd)
         )
         cells = (
-            number(str(place), place),
+            Cell(ABSENT, kind="missing") if row.doubts else number(str(place), place),
             Cell(name, name, row.source or "", "label"),
             mean_cell(Macro(row.value, row.low, row.high)),
             *([dollars] if has_dollars else []),
@@ -53,13 +53,12 @@ def describe_places(standings: Standings) -> Iterator[str]:
     for standing, row in (*measured[:_MOST_NAMED], *doubted):
         cost = "" if row.usd is None else f", for ${_usd(row.usd)}"
         games = f" on {_count_games(standing)}" if standing.missing else ""
-        place = f"place {_find_place(standing, row)} of {len(standing.placings)}"
+        placed = sum(not other.doubts for other in standing.placings)
+        place = f"place {_find_place(standing, row)} of {placed}"
         if not standing.has_places:
             place = "no place, which needs half of the games"
-        yield (
-            f"{row.system} scores {mean_text(row.value, row.low, row.high)}{games}{cost}: {place}"
-            f"{describe_doubts(row.doubts)}."
-        )
+        end = describe_doubts(row.doubts) or f": {place}"
+        yield f"{row.system} scores {mean_text(row.value, row.low, row.high)}{games}{cost}{end}."
     yield from list_differences(standings)
 
 
@@ -116,9 +115,9 @@ def _count_games(standing: StandingTable) -> str:
 
 
 def _find_place(standing: StandingTable, row: Placing) -> int:
-    """Return a row's place; rows that show the same score share one."""
+    """Return a row's place among those without a doubt; rows that show one score share it."""
     shown = float(percent(row.value))
-    return 1 + sum(float(percent(other.value)) > shown for other in standing.placings)
+    return 1 + sum(float(percent(p.value)) > shown for p in standing.placings if not p.doubts)
 
 
 def _usd(dollars: float) -> str:

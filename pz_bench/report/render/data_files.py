@@ -91,12 +91,13 @@ def _overall_lines(board: Leaderboard) -> Iterator[dict[str, Any]]:
         for placing in table.placings:
             if placing.source is None:
                 part = [f"on {played} of {games} games"] * (played < games)
+                ahead = sum(p.value > placing.value for p in table.placings if not p.doubts)
                 yield {
                     **_head_of(rows[placing.label]),
                     **{name: getattr(placing, name) for name in ("value", "low", "high", "usd")},
                     **dict.fromkeys(("environment", "column"), OVERALL),
-                    "rank": 1 + sum(other.value > placing.value for other in table.placings),
-                    "status": "ranked",
+                    "rank": None if placing.doubts else 1 + ahead,
+                    "status": "unranked" if placing.doubts else "ranked",
                     "reason": "; ".join([*part, *placing.changes, *placing.doubts]),
                 }
 
