@@ -176,7 +176,7 @@ def test_the_resolved_configuration_is_printed_and_set_goes_deep(run):
          "Did you mean `pz/Countdown-v0`"),
         (["--env", "pz/Countdown-v0", "--steps", "1", "--out", "{out}", "--model", "/none"], 2,
          "No model `/none`. Allowed: `tiny`, `mini`, `smollm2`, a folder"),
-        (["nope.yaml"], 2, "write --config nope.yaml"),
+        (["nope.yaml"], 2, "train takes no argument `nope.yaml`"),
     ],
 )  # fmt: skip
 def test_a_mistake_is_one_line_on_standard_error_with_its_exit_code(
