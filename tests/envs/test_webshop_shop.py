@@ -368,8 +368,9 @@ def test_broken_source_files_are_named_and_leave_nothing(tmp_path: Path) -> None
 
 
 _INTEGERS = st.integers(-(2**62), 2**62)
+_FLOATS = st.floats(allow_nan=False, allow_infinity=False)  # JSON has neither
 _VALUES = st.recursive(
-    st.none() | st.booleans() | _INTEGERS | st.floats(allow_nan=False) | st.text(max_size=5),
+    st.none() | st.booleans() | _INTEGERS | _FLOATS | st.text(max_size=5),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=3), inner),
     max_leaves=6,
 )

@@ -16,7 +16,7 @@ from pz_envs import find, missing
 NOTEBOOK = """
 import gymnasium
 class Hall(gymnasium.Env):
-    action_space = gymnasium.spaces.Discrete(3)
+    action_space = gymnasium.spaces.Text(20)
     def reset(self, *, seed=None, options=None): return "A hall.", {"max_score": 1}
     def step(self, action): return "Out.", float(action.strip() == "north"), True, False, {}
 def north(observation, info): return "north"
