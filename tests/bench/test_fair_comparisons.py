@@ -84,16 +84,11 @@ def test_a_labelled_row_is_found_by_its_label_and_by_its_algorithm(cell, name):
 
 
 @pytest.mark.parametrize(
-    ("actions", "ending"),
-    [
-        (["north", "quit", "quit"], "stopped by the agent"),
-        (["quit", "xyzzy", "quit"], "too many invalid actions"),
-        ([None, None], "too many invalid actions"),
-    ],
+    ("truncated", "ending"),
+    [("stopped", "stopped by the agent"), ("invalid", "too many invalid actions")],
 )
-def test_a_player_that_stops_its_game_is_told_from_one_that_fails(cell, actions, ending):
-    steps = tuple({"score": 1, "action": action} for action in actions)
-    episode = replace(cell("zeroshot", 0).episodes[0], truncated="invalid", steps=steps)
+def test_a_player_that_stops_its_game_is_told_from_one_that_fails(cell, truncated, ending):
+    episode = replace(cell("zeroshot", 0).episodes[0], truncated=truncated)
     assert failures.ending(episode) == ending
 
 
