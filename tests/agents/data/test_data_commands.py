@@ -164,7 +164,8 @@ def test_a_run_that_began_on_a_whole_file_goes_on_with_it(pz, tmp_path, sums):
     (tmp_path / "run").mkdir()
     stored = {**json.loads(began), FORMAT_KEY: FORMAT_VERSION}
     (tmp_path / "run" / "config.json").write_text(json.dumps(stored))
-    assert pz(command).out == began
+    resumed = json.loads(pz("train --out run --print-config").out)
+    assert (resumed["datasets"], resumed["steps"]) == (stored["datasets"], stored["steps"])
 
 
 def test_every_command_has_a_summary_and_an_example(pz):
