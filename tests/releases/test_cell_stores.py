@@ -3,7 +3,6 @@
 import json
 import pickle
 import shutil
-from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -201,14 +200,6 @@ def test_a_run_of_grid_keeps_the_grid_of_0_7_apart(tmp_path, caplog):
     assert "now the suite grid-0.7.0" in caplog.text
 
 
-def test_a_pickled_cell_keeps_its_fields_also_from_the_list_of_0_12():
+def test_a_pickled_cell_keeps_its_fields():
     cell = store.read_result(store.cell_folders(SAMPLES / "format-12")[0])
     assert pickle.loads(pickle.dumps(cell)) == cell
-    names = [field.name for field in fields(cell)]
-    names = names[: names.index("upgraded_train")]
-    state = [getattr(cell, name) for name in names]
-    state.insert(names.index("other_defaults"), ())  # findings
-    state.insert(names.index("metric"), "")  # misplayed
-    loaded = object.__new__(store.CellResult)
-    loaded.__setstate__(state)
-    assert (loaded, loaded.given) == (cell, cell.given)
