@@ -78,7 +78,7 @@ def test_a_name_of_another_tool_is_answered_with_ours(kind, name, words):
 
 
 def test_a_run_without_steps_says_how_to_give_them():
-    with pytest.raises(ConfigError, match="--steps 100, or take the preset `quick`"):
+    with pytest.raises(ConfigError, match="`steps` is missing; give it a value"):
         parse_settings(TrainSettings, {"env": "pz/Zork1-v0"}, "train")
 
 
