@@ -89,6 +89,9 @@ def test_an_agent_with_memory_is_marked_at_any_concurrency(tmp_path, concurrency
 )
 def test_only_a_foreign_database_stops_the_check(tmp_path, monkeypatch, is_foreign, warning):
     monkeypatch.setenv("PZ_CACHE", str(tmp_path))
+    # Earlier tests may hold Jericho's lists open in the other cache, which now seem foreign.
+    list_files, earlier = dry_run._list_mapped_files, dry_run._list_mapped_files()
+    monkeypatch.setattr(dry_run, "_list_mapped_files", lambda: list_files() - earlier)
     lists = CommandCache(tmp_path / "own/commands.sqlite" if is_foreign else None)
     lists.put(b"state", ("look",))
     assert check(Logging(lambda agent, turn: len(agent.log))) == warning
