@@ -6,11 +6,11 @@ The result names the rows that are skipped or cut, with the reason. No weights a
 from __future__ import annotations
 
 import functools
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pz_agents.data.env import INSTRUCTION
 from pz_agents.data.layouts import Chat, Question
-from pz_agents.data.mixture import Mixture, read_chat, read_question, run_mixture
+from pz_agents.data.mixture import DataRun, Mixture, read_chat, read_question, run_mixture
 from pz_agents.data.table import Tally, count_rows
 from pz_agents.models import read_own_template
 from pz_agents.models._teaching import UnteachableChatError, teach_chat
@@ -26,9 +26,6 @@ from pz_agents.prompting.conversation import (
 )
 from pz_envs._records.splits import MIN_QUESTIONS, describe_too_small
 from pz_envs.errors import DataError
-
-if TYPE_CHECKING:
-    from pz_agents.training.settings import TrainSettings
 
 _TEMPLATE_TOKENS = 1024
 """More tokens than a chat template puts around one question."""
@@ -144,7 +141,7 @@ def _check_question(
         )
 
 
-def describe_data(settings: TrainSettings, *, evaluates: bool) -> list[str]:
+def describe_data(settings: DataRun, *, evaluates: bool) -> list[str]:
     """Return one line for each data set of a run: its layout, and its rows for each use."""
     lines = []
     for source, table, selection in run_mixture(settings, "train").parts:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,13 +26,25 @@ from pz_envs._records.sources import find_source
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.seeding import generator
 
-if TYPE_CHECKING:
-    from pz_agents.training.settings import TrainSettings
-
 ORDERED = 2**31
 """A task's seed is its draw plus this. A smaller seed, such as a refill's, takes any row."""
 
 Split = Literal["train", "eval"]
+
+
+class DataRun(Protocol):
+    """The settings of a training run that decide how its data sets are read."""
+
+    @property
+    def datasets(self) -> tuple[DataSource, ...]: ...  # noqa: D102
+    @property
+    def algorithm(self) -> str: ...  # noqa: D102
+    @property
+    def seed(self) -> int: ...  # noqa: D102
+    @property
+    def reward_function(self) -> str: ...  # noqa: D102
+    @property
+    def reward_model(self) -> str: ...  # noqa: D102
 
 
 class Mixture:
@@ -186,7 +198,7 @@ def _make_mixture(
     return Mixture(chosen, seed, split == "eval", purpose, "test" if split == "eval" else "train")
 
 
-def find_purpose(settings: TrainSettings) -> Purpose:
+def find_purpose(settings: DataRun) -> Purpose:
     """Return what the rows of a run must hold."""
     if imitates(settings.algorithm):
         return "imitate"
@@ -195,7 +207,7 @@ def find_purpose(settings: TrainSettings) -> Purpose:
     return "ask" if is_paid else "grade"
 
 
-def run_mixture(settings: TrainSettings, split: Split) -> Mixture:
+def run_mixture(settings: DataRun, split: Split) -> Mixture:
     """Return the rows that a run trains or evaluates on; raises as ``load_mixture`` does."""
     seed = settings.seed if split == "train" else 0
     return load_mixture(settings.datasets, split, seed, find_purpose(settings))
