@@ -20,6 +20,9 @@ from pz_envs.textenv import TextEnv
 Ids = NDArray[np.int32]
 LogProbs = NDArray[np.float32]
 
+StopReason = Literal[
+    "steps", "minutes", "converged", "max_env_steps", "early_stopping", "requested"
+]
 Finish = Literal["stop", "length"]
 Truncation = Literal[
     "", "turns", "tokens", "time", "invalid", "repeats", "calls", "context", "crash", "stopped"

@@ -26,11 +26,10 @@ from pz_agents.policy_records.play import record_of_settings, write_play_record
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.training.ending import StopReason
 from pz_agents.training.progress import Stage
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
-from pz_agents.types import Trajectory
+from pz_agents.types import StopReason, Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError

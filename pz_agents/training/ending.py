@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.types import StopReason
 from pz_envs.errors import DataError
 
 ENDING = "ending.json"
-
-StopReason = Literal[
-    "steps", "minutes", "converged", "max_env_steps", "early_stopping", "requested"
-]
 
 
 class Ending(NamedTuple):

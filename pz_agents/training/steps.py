@@ -28,7 +28,7 @@ from pz_agents.policy_records.trained_tasks import count_trained, read_trained, 
 from pz_agents.runtime.deadline import OutOfTime, check_deadline, deadline
 from pz_agents.training import checkpoint
 from pz_agents.training.budget import Budget
-from pz_agents.training.ending import Ending, StopReason, write_ending
+from pz_agents.training.ending import Ending, write_ending
 from pz_agents.training.inputs import Inputs, starting_models
 from pz_agents.training.metrics import STEPS, MetricsLog, metrics_text, read_metrics
 from pz_agents.training.progress import PLAYING, Progress, StepPlan, announce
@@ -38,6 +38,7 @@ from pz_agents.training.spending import check_no_refusal, forget_replies, has_li
 from pz_agents.training.trainer import AfterStep, Trainer
 from pz_agents.training.verdict.judge import Judge, episodes_per_step, list_games
 from pz_agents.training.verdict.warning_signs import Warnings
+from pz_agents.types import StopReason
 
 OnProgress = Callable[[int, int, Mapping[str, float]], None]
 

@@ -13,10 +13,9 @@ from typing import Any, ClassVar
 
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluation import Evaluation
-from pz_agents.training.ending import StopReason
 from pz_agents.training.progress import Stage
 from pz_agents.training.weights_once import clone_tree
-from pz_agents.types import Trajectory
+from pz_agents.types import StopReason, Trajectory
 
 Collect = Callable[[int], None]
 
