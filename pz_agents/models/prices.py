@@ -20,7 +20,6 @@ import pydantic
 
 from pz_agents.config import Settings
 from pz_agents.models.globs import best_glob
-from pz_agents.models.metering import Spending
 from pz_envs.errors import ConfigError
 
 OPENAI_URL = "https://api.openai.com/v1"
@@ -52,8 +51,8 @@ class Price(Settings):
     """Dollars for a million prompt tokens that the server writes to its cache; None: 1.25 times
     `read`."""
 
-    def usd(self, spending: Spending) -> float:
-        """Return what ``spending`` costs, in dollars."""
+    def usd(self, spending: Any) -> float:
+        """Return what a ``metering.Spending`` costs, in dollars."""
         hits, writes = spending.cached_tokens, spending.cache_write_tokens
         cached = self.read if self.cached is None else self.cached
         written = self.read * _CACHE_WRITE_FACTOR if self.cache_write is None else self.cache_write
@@ -61,7 +60,7 @@ class Price(Settings):
         unstated_share = 1 - spending.stated_prompt_tokens / max(spending.prompt_tokens, 1)
         replies = (spending.sampled_tokens - spending.stated_sampled_tokens) * self.write
         unstated = (prompts + writes * written) * unstated_share + replies
-        return unstated / 1e6 + spending.stated_nanodollars / 1e9
+        return float(unstated / 1e6 + spending.stated_nanodollars / 1e9)
 
     @property
     def is_free(self) -> bool:
@@ -161,7 +160,7 @@ def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
     return find_known_model(*split_address(address)).price
 
 
-def sum_usd(costs: Sequence[tuple[Spending, Price | None]]) -> float | None:
+def sum_usd(costs: Sequence[tuple[Any, Price | None]]) -> float | None:
     """Return the dollars of each spending at its price, in all; None if one has no price."""
     dollars = [usd for spending, price in costs if (usd := spending.usd(price)) is not None]
     return math.fsum(dollars) if len(dollars) == len(costs) else None
