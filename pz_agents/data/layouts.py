@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from pz_agents.data.settings import DataSource
-from pz_envs._records import questions
 from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS, read_answers
 from pz_envs._records.columns import QUESTION_COLUMNS, Columns, empty_column, is_empty, read_text
 from pz_envs._records.messages import (
@@ -22,11 +21,12 @@ from pz_envs._records.messages import (
     read_tools,
     refuse_media,
 )
-from pz_envs._records.options import LABEL_COLUMNS, OPTION_COLUMNS, Options, peek_options
 from pz_envs._records.record import RowError, excerpt
 from pz_envs._records.tables import DoubtfulCell
-from pz_envs._records.task_parts import note_left_out
+from pz_envs.mathqa import questions
 from pz_envs.mathqa._answers import describe_answers, final_answer
+from pz_envs.mathqa.options import LABEL_COLUMNS, OPTION_COLUMNS, Options, peek_options
+from pz_envs.mathqa.task_parts import note_left_out
 
 _WHOLE_CHAT = "the row is a whole chat, which only `--algorithm sft` learns from"
 _NO_REPLY = "a chat with a reply by `assistant`, or a column with the reply, is needed"

@@ -20,12 +20,12 @@ from pz_agents.data.settings import DataSource
 from pz_envs._caching import locked_cache
 from pz_envs._records.answers import are_padded_numbers
 from pz_envs._records.columns import Columns, list_names, normalize_name
-from pz_envs._records.questions import KNOWN_COLUMNS
 from pz_envs._records.record import Record, RowError
 from pz_envs._records.sources import CONTAINERS, Source, Split, find_source, suggest_file
 from pz_envs._records.splits import Selection, question_key, select_split
 from pz_envs.errors import DataError
 from pz_envs.mathqa._answers import PADDED_NOTE
+from pz_envs.mathqa.questions import KNOWN_COLUMNS
 
 Purpose = Literal["imitate", "grade", "ask", "any"]
 """What rows must hold: a reply to learn; a question with its answer; a question; any of these."""

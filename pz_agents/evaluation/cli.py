@@ -141,7 +141,7 @@ def evaluate(
     evaluation = evaluation.model_copy(update=given)
     has_model = bool(policy.name) and not policy.is_method
     if data is not None:
-        from pz_agents.data import evaluation as on_file
+        from pz_agents.evaluation import on_file
 
         if "split" not in evaluation.env_kwargs and _is_unseen(policy, evaluation.env_kwargs):
             whole = {**evaluation.env_kwargs, "split": "all"}

@@ -14,7 +14,7 @@ from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.data.evaluation import find_stored_reading
+from pz_agents.evaluation.on_file import find_stored_reading
 from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import holds_model
 from pz_agents.policy_records.evaluation import evaluation_of_settings

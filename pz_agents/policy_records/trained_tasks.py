@@ -25,12 +25,12 @@ from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
 from pz_agents.types import Trajectory
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
-from pz_envs._records.questions import flatten_prompt
 from pz_envs._records.record import RowError
 from pz_envs._records.splits import question_key
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
+from pz_envs.mathqa.questions import flatten_prompt
 
 TASKS_FILE = "trained_tasks.json"
 

@@ -19,17 +19,17 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 from pz_envs._caching import locked_cache
-from pz_envs._records import questions
 from pz_envs._records.answers import are_padded_numbers
 from pz_envs._records.columns import Columns
 from pz_envs._records.messages import read_messages
 from pz_envs._records.record import RowError, excerpt
 from pz_envs._records.sources import CONTAINERS, Source, Split, find_source, suggest_file
 from pz_envs._records.splits import Selection, question_key, select_split, warn_once
-from pz_envs._records.task_parts import note_left_out
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, did_you_mean
+from pz_envs.mathqa import questions
 from pz_envs.mathqa._answers import PADDED_NOTE, describe_answers, final_answer
+from pz_envs.mathqa.task_parts import note_left_out
 from pz_envs.seeding import derive_seed
 
 TEXT_COLUMNS = ("problem", "question", "prompt", "query", "instruction", "input")

@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pz_envs._records import hub, json_text, sources, text
-from pz_envs._records.questions import KNOWN_COLUMNS
 from pz_envs._records.splits import question_key, select_split
 from pz_envs.catalog import make_env
 from pz_envs.countdown.puzzles import Puzzle, load_tasks, split_of
 from pz_envs.errors import ConfigError, DataError
+from pz_envs.mathqa.questions import KNOWN_COLUMNS
 from pz_envs.mathqa.sets import select_problems
 
 pyarrow = pytest.importorskip("pyarrow")

@@ -6,7 +6,7 @@ import pytest
 from stored_samples import store_config
 
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.data.evaluation import find_stored_reading
+from pz_agents.evaluation.on_file import find_stored_reading
 from pz_agents.migrate import upgrade_settings
 from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.run import settings_of

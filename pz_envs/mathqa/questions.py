@@ -12,9 +12,9 @@ from typing import NamedTuple
 from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS, find_answer, read_answers
 from pz_envs._records.columns import QUESTION_COLUMNS, Columns, is_empty, read_text
 from pz_envs._records.messages import Message, holds_messages, parse_nested, read_messages
-from pz_envs._records.options import LABEL_COLUMNS, Options, peek_options, write_options
 from pz_envs._records.record import RowError, excerpt
-from pz_envs._records.task_parts import join_named, join_task
+from pz_envs.mathqa.options import LABEL_COLUMNS, Options, peek_options, write_options
+from pz_envs.mathqa.task_parts import join_named, join_task
 
 CHAT_COLUMNS = ("messages", "conversations", "conversation", "chat", "dialog", "dialogue")
 """Where a row may have a whole chat, in order."""

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from pz_envs._records.answers import REPLY_COLUMNS
 from pz_envs._records.columns import Columns, is_empty, normalize_name, read_text
 from pz_envs._records.messages import Message, holds_messages
-from pz_envs._records.options import OPTION_COLUMNS, Options, read_options, write_options
 from pz_envs._records.record import excerpt
+from pz_envs.mathqa.options import OPTION_COLUMNS, Options, read_options, write_options
 
 PASSAGE_COLUMNS = (
     *("context", "contexts", "passage", "passages", "paragraph", "body", "story", "article"),
