@@ -12,7 +12,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from written_out import written_out
 
 from pz_agents.acting.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.errors import AgentError
@@ -29,6 +28,7 @@ from pz_agents.unizero.trainer import LatentTrainer
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import evaluation_seed
 from tests.support.house import HOUSE, House
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(280)
 
