@@ -22,13 +22,13 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 from transformers import AutoModelForCausalLM, Qwen2Config
-from written_out import written_out
 
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.learner.critic import policy_and_critic
 from pz_agents.learner.memory import Machine, Shape, plan_memory
 from pz_agents.learner.sharding import Shards
 from pz_agents.training.settings import TrainSettings
+from tests.support.written_out import written_out
 
 aten = torch.ops.aten
 

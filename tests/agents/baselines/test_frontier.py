@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-from written_out import written_out
 
 from pz_agents.acting import collector
 from pz_agents.acting._rooms import Rooms
@@ -25,6 +24,7 @@ from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs import datasets
 from tests.support.house import HOUSE, House
+from tests.support.written_out import written_out
 
 SMALL = {
     "unizero": {

@@ -4,7 +4,6 @@ import json
 
 import numpy as np
 import pytest
-from written_out import written_out
 
 from pz_agents.acting._rooms import Rooms
 from pz_agents.algorithms import load_trainer
@@ -17,6 +16,7 @@ from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Visit
 from pz_agents.unizero.sections import ExploreSettings
 from pz_envs.textenv import Outcome, TextEnv
+from tests.support.written_out import written_out
 
 EXITS = {
     "yard": {"north": "hall", "west": "shed"},

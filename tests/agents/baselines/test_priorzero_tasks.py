@@ -10,7 +10,6 @@ import pytest
 import torch
 from stopping import stop_at
 from stored_samples import store_config
-from written_out import written_out
 
 from pz_agents.acting.actor import ActorAgent
 from pz_agents.algorithms import load_trainer
@@ -28,6 +27,7 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import train
 from tests.support.errands import ERRANDS
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(280)
 

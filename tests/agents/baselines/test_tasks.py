@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from written_out import written_out
 
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import load_weights
@@ -22,6 +21,7 @@ from pz_agents.unizero.replay_files import read_episodes
 from pz_agents.unizero.settings import LatentSettings
 from pz_envs.errors import ConfigError
 from tests.support.errands import ERRANDS, Errands
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(280)
 

@@ -14,7 +14,6 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from stored_samples import store_config
 from transformers import Qwen2Config
-from written_out import written_out
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.cluster.engine import Engine, engine_model
@@ -39,6 +38,7 @@ from pz_agents.training.settings import TrainSettings
 from pz_agents.unizero.policy_files import choose_device
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows
+from tests.support.written_out import written_out
 
 ONE_CARD = Machine.parse("1x24")
 

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from written_out import written_out
 
 import pz_agents
 from pz_agents.acting.root_prior import ActionScores
@@ -31,6 +30,7 @@ from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 from tests.support.house import HOUSE, OTHER_HOUSE, House
 from tests.support.interrupts import train_until_turn
+from tests.support.written_out import written_out
 
 LOCK, NUMBERED = f"{__name__}:Lock", f"{__name__}:NumberedHouse"
 LAIR = f"{__name__}:Lair"

@@ -9,7 +9,6 @@ import pytest
 import torch
 from memory_cases import KL, PPO, Case, make_updaters, measure, update, write_case
 from transformers import GPT2Config
-from written_out import written_out
 
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory import (
@@ -28,6 +27,7 @@ from pz_agents.learner.memory import (
 from pz_agents.models import load_model
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
+from tests.support.written_out import written_out
 
 NARROW = Shape(2, 112, 592, 112, 16, 4752, 0, tied=False)
 """Two layers of the 7B shape, every size divided by 32."""

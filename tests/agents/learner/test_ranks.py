@@ -27,7 +27,6 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 import rank_toy
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
-from written_out import written_out
 
 from pz_agents.cluster.engine import Engine
 from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
@@ -54,6 +53,7 @@ from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.files import sha256_file
 from tests.support.learner_cases import prompted_rows, random_rows
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(600)
 

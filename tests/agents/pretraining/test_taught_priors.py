@@ -9,7 +9,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from written_out import written_out
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
@@ -38,6 +37,7 @@ from pz_envs import make_env
 from pz_envs.datasets import find_story
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.jericho import find_game
+from tests.support.written_out import written_out
 
 TABLE = {"detective", "zork1", "pentari", "ludicorp", "omniquest", "acorncourt"}
 LINE = "pz/NumberLine-v0"

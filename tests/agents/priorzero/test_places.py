@@ -11,13 +11,13 @@ import time
 
 import fleet_toy
 import pytest
-from written_out import written_out
 
 from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
 from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.runtime import Resources, open_runtime
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(280)
 

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
-from written_out import written_out
 
 from pz_agents.acting.policy_files import policy_folder
 from pz_agents.acting.root_prior import PriorInput
@@ -37,6 +36,7 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError
 from tests.support.house import DOORS, HOUSE, OTHER_DOORS, OTHER_HOUSE, ROOMS, House
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(280)
 

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from stored_samples import store_config
 from train_commands import build
-from written_out import written_out
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer
@@ -26,6 +25,7 @@ from pz_agents.training.run import settings_of
 from pz_agents.unizero.replay_files import read_episodes
 from pz_envs.errors import ConfigError
 from pz_envs.scienceworld.tasks import episodes
+from tests.support.written_out import written_out
 
 LINE = "pz/NumberLine-v0"
 KEPT = ("quick", "smoke", "debug", "cpu", "exploring", "paper", "tasks", "gpu-lora", "8x80gb-7b")

@@ -5,7 +5,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from written_out import written_out
 
 from pz_agents.algorithms.targets import ReplyTarget
 from pz_agents.learner.command_imitation import Imitation, _improve
@@ -20,6 +19,7 @@ from pz_agents.unizero.root import RootInput, SearchOutput, Trust, make_root_pol
 from pz_agents.unizero.settings import LatentSettings
 from pz_agents.worldmodel.encoders import HiddenStateEncoder
 from pz_agents.worldmodel.texts import StateText
+from tests.support.written_out import written_out
 
 IMPROVE = {"mode": "improve", "llm_prior_weight": 1.0}
 PRIOR = np.array([0.8, 0.2])

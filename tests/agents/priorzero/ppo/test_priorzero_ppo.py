@@ -6,7 +6,6 @@ import json
 
 import numpy as np
 import pytest
-from written_out import written_out
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.config import parse_settings
@@ -28,6 +27,7 @@ from pz_agents.training.run import settings_of
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError, DataError
 from tests.support.house import DOORS, HOUSE
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(280)
 

@@ -15,7 +15,6 @@ from safetensors.torch import load_file
 from stopping import stop_at
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
-from written_out import written_out
 
 from pz_agents.cli import app
 from pz_agents.errors import AgentError, FailureBudgetError
@@ -31,6 +30,7 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.worldmodel.learner import WorldModelLearner
 from tests.support.house import HOUSE, House
+from tests.support.written_out import written_out
 
 pytestmark = pytest.mark.timeout(280)
 
