@@ -152,7 +152,7 @@ def _look(play: Callable[..., Any], env: str, env_kwargs: Mapping[str, Any], *ar
     kwargs = json.dumps(dict(env_kwargs), sort_keys=True, default=str)
     try:
         return _look_once(play, row.id, kwargs, edited, *args)
-    except DataError:  # the run's own check says which file is missing
+    except (DataError, OSError):  # the run's own check says which file is missing
         return None
 
 
