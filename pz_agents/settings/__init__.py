@@ -18,7 +18,7 @@ from pz_agents.settings.draft import Draft
 from pz_agents.settings.earlier_runs import read_start
 from pz_agents.settings.given import name_objects
 from pz_agents.settings.method import choose_method
-from pz_agents.settings.presets import list_defaults, list_presets
+from pz_agents.settings.presets import list_presets
 from pz_agents.settings.rules import list_rules
 
 
@@ -47,7 +47,7 @@ def resolve(
     for values in (*presets, *start, Source(USER, given), *method.sources):
         run.set(values)
     run.check_tasks()
-    run.set_defaults(list_defaults(run))
+    run.set_defaults()
     for rule in list_rules(run):
         run.apply(rule)
     return run.validate()

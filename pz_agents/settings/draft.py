@@ -8,9 +8,20 @@ from typing import Any, NamedTuple
 
 from pz_agents.config import Settings, merge_settings, set_nested
 from pz_agents.config.origins import Origin, SettingPath, Source, flatten_settings, merge_sources
+from pz_agents.methods import list_preset_names
 from pz_agents.policy_records.play import PlayRecord
+from pz_agents.settings.games import Games, list_games
+from pz_agents.settings.presets import list_defaults, read_table
 from pz_agents.training.settings import RunSettings, change_values, parse_sources
 from pz_envs.errors import ConfigError
+
+
+class Method(NamedTuple):
+    """What runs: its trainer's name, the class of its settings, and the values that select it."""
+
+    trainer: str
+    kind: type[RunSettings]
+    sources: list[Source]
 
 
 class Choice(NamedTuple):
@@ -20,12 +31,10 @@ class Choice(NamedTuple):
     values: Mapping[str, Any]
 
 
-class Method(NamedTuple):
-    """What runs: its trainer's name, the class of its settings, and the values that select it."""
-
-    trainer: str
-    kind: type[RunSettings]
-    sources: list[Source]
+def read_case(*keys: str) -> Choice:
+    """Return one case of ``tables/cases.toml``."""
+    values = read_table("cases", *keys)
+    return Choice(values.pop("why"), values)
 
 
 Rule = Callable[["Draft"], Iterable[Choice]]
@@ -46,17 +55,37 @@ class Draft:
         self._settled: frozenset[SettingPath] = frozenset()
         self._shares: dict[SettingPath, tuple[Any, Origin]] = {}
         self._values: dict[str, Any] = {}
-        self._default_values: dict[str, Any] = {}
+        self._with_defaults: dict[str, Any] = {}
 
     def set(self, source: Source) -> None:
         """Lay a source over the earlier ones."""
         self._sources += (source,)
         self._values = merge_settings(self._values, source.values)
+        self._with_defaults = merge_settings(self._with_defaults, source.values)
 
-    def set_defaults(self, tables: Iterable[Source]) -> None:
-        """Lay a method's tables over the defaults of its fields. They count as missing."""
-        self._defaults = tuple(tables)
-        self._default_values = merge_sources(self._defaults).values
+    def set_defaults(self) -> None:
+        """Lay the method's tables over the defaults of its fields. They count as missing."""
+        variant = self["variant"] if "variant" in self.kind.model_fields else None
+        self._defaults = tuple(list_defaults(self.kind.own_algorithm, self["algorithm"], variant))
+        self._with_defaults = merge_settings(merge_sources(self._defaults).values, self._values)
+
+    @property
+    def games(self) -> Games:
+        """The run's games, with the arguments that they have so far."""
+        if self["datasets"]:
+            return Games()
+        shares, is_search = self.peek("envs") or (), bool(self.kind.own_algorithm)
+        return list_games(self["env"], self["env_kwargs"], shares, is_search=is_search)
+
+    @property
+    def model(self) -> str:
+        """The language model that is trained, or is a search's prior; empty if there is none."""
+        return str(self["language.model" if self.kind.own_algorithm else "model"] or "")
+
+    @property
+    def presets(self) -> list[str]:
+        """The names in the setting `preset`."""
+        return list_preset_names({"preset": self["preset"]})
 
     def apply(self, rule: Rule) -> None:
         """Fill in what a rule proposes. The rule can read each choice after it has yielded it."""
@@ -87,7 +116,7 @@ class Draft:
 
     def peek(self, key: str) -> Any:
         """Return a dotted setting as it is so far; None if this method does not have it."""
-        value: Any = merge_settings(self._default_values, self._values)
+        value: Any = self._with_defaults
         field = self.kind.model_fields.get(top := key.partition(".")[0])
         default: Any = {} if field is None or field.is_required() else {top: field.default}
         for name in key.split("."):

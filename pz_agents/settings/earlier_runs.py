@@ -10,13 +10,13 @@ from typing import Any
 from pz_agents.algorithms import find_trainer, name_algorithm
 from pz_agents.config import has_place, nest_model, set_nested
 from pz_agents.config.origins import DEFAULT, USER, Origin, Source, merge_sources, replace_origins
-from pz_agents.methods import LEARN, method_name, trainer_name
+from pz_agents.methods import LEARN, list_preset_names, method_name, trainer_name
 from pz_agents.models import merge_adapter
 from pz_agents.models.files.folders import holds_model, is_adapter
 from pz_agents.models.size import count_parameters
 from pz_agents.settings.draft import Method
 from pz_agents.settings.given import name_objects
-from pz_agents.settings.presets import list_names, list_presets, read_preset, split_names
+from pz_agents.settings.presets import list_names, list_presets, read_preset
 from pz_agents.training.ending import Ending
 from pz_agents.training.resuming import read_stored_run
 from pz_agents.training.settings import SomeSettings, TrainSettings, parse_sources
@@ -79,7 +79,7 @@ def read_finished(run: Path) -> Any:
 
 def names_tasks(given: Mapping[str, Any]) -> bool:
     """Return whether settings, or the presets that they name, have a game or data."""
-    presets = set(split_names(given.get("preset"))).intersection(list_names("grpo"))
+    presets = set(list_preset_names(given)).intersection(list_names("grpo"))
     return "env" in given or "datasets" in given or any("env" in read_preset(n) for n in presets)
 
 

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import learns_from_rewards
-from pz_agents.config import set_nested
-from pz_agents.models._specs import SPECIALISTS
-from pz_agents.settings.draft import Choice, Draft
 from pz_agents.settings.presets import read_table
-from pz_agents.settings.probe import probe_one_game, probe_traits
+from pz_agents.settings.probe import has_unlisted_turns, probe_traits
 from pz_envs import catalog
-from pz_envs.errors import ConfigError
 
 Game = tuple[str, Mapping[str, Any]]
 """An environment and its arguments."""
@@ -32,78 +28,66 @@ class Start(NamedTuple):
     is_new: bool = False
     without_chance: Mapping[str, Any] = {}
 
+    def fits(self, env: str, kwargs: Mapping[str, Any]) -> bool:
+        """Return whether this start is for the game."""
+        row = catalog.find(env)
+        kwargs = {**row.kwargs, **kwargs}
+        agrees = all(kwargs.get(name) in (None, value) for name, value in self.when.items())
+        return agrees and self.match == row.family and self.needs.items() <= kwargs.items()
 
-def list_games(run: Draft) -> list[Game]:
-    """Return a run's games, with the arguments that they have so far; none for a run on files."""
-    if run["datasets"]:
-        return []
-    env, kwargs, shares = run["env"], run["env_kwargs"], run.peek("envs") or ()
-    games = [(env, kwargs)]
+
+class Games(list[Game]):
+    """The games of a run; none for a run on files."""
+
+    @property
+    def are_fixed(self) -> bool:
+        """Whether every episode of each game is the same task."""
+        return bool(self) and all(probe_traits(*game).is_fixed for game in self)
+
+    @property
+    def have_lists(self) -> bool:
+        """Whether each game has admissible commands."""
+        return bool(self) and all(lists_commands(*game) for game in self)
+
+    @property
+    def always_list(self) -> bool:
+        """Whether each game has them in every turn."""
+        return self.have_lists and not any(has_unlisted_turns(*game) for game in self)
+
+    @property
+    def are_bundled(self) -> bool:
+        """Whether all games are pz's."""
+        return all(catalog.find(env).id.startswith("pz/") for env, _ in self)
+
+    @property
+    def start(self) -> Start:
+        """The first bundled start that is for all games; else one without a ``match``."""
+        starts = (Start(**entry) for entry in read_table("games", "start") if self)
+        fitting = (start for start in starts if all(start.fits(*game) for game in self))
+        return next(fitting, Start(is_new=True))
+
+    @property
+    def prior(self) -> str:
+        """The bundled model that guides a search in these games."""
+        if not self.start.match and self.are_fixed:
+            return "mini-prior"
+        return self.start.prior or self.start.model
+
+
+def list_games(env: str, kwargs: Mapping[str, Any], shares: Any, *, is_search: bool) -> Games:
+    """Return the games of `env`, `env_kwargs` and `envs`. A search gives all the same arguments."""
+    games = Games([(env, kwargs)])
     for share in shares if isinstance(shares, list | tuple) else [shares]:
         entry: dict[str, Any] = {"env": share} if isinstance(share, str) else dict(share)
-        shared = kwargs if run.kind.own_algorithm or entry["env"] == env else {}
+        shared = kwargs if is_search or entry["env"] == env else {}
         games.append((entry["env"], {**shared, **entry.get("env_kwargs", {})}))
     return games
 
 
-def is_fixed(games: list[Game]) -> bool:
-    """Return whether every episode of each game is the same task."""
-    return bool(games) and all(probe_traits(*game).is_fixed for game in games)
-
-
-def lists_commands(games: list[Game]) -> bool:
-    """Return whether each game has admissible commands."""
-    is_hidden = any(kwargs.get("admissible_commands") is False for _, kwargs in games)
-    return bool(games) and not is_hidden and all(probe_traits(*g).lists_commands for g in games)
-
-
-def has_own_game(games: list[Game]) -> bool:
-    """Return whether a game is not one of pz's."""
-    return not all(catalog.find(env).id.startswith("pz/") for env, _ in games)
-
-
-def find_start(games: list[Game]) -> Start:
-    """Return the first bundled start that is for all ``games``; else one without a ``match``."""
-
-    def fits(start: Start, env: str, kwargs: Mapping[str, Any]) -> bool:
-        row = catalog.find(env)
-        kwargs = {**row.kwargs, **kwargs}
-        agrees = all(kwargs.get(name) in (None, value) for name, value in start.when.items())
-        return agrees and start.match == row.family and start.needs.items() <= kwargs.items()
-
-    for entry in read_table("games")["start"] if games else ():
-        if all(fits(Start(**entry), *game) for game in games):
-            return Start(**entry)
-    return Start(is_new=True)
-
-
-def find_easy_tasks(run: Draft, model: str) -> dict[str, Any]:
-    """Return the arguments of the tasks that ``model`` knows, if it is a bundled specialist."""
-    games = list_games(run)
-    if run.record is not None or model not in SPECIALISTS or len(games) != 1:
-        return {}
-    easy = read_table("games")["easy_tasks"].get(catalog.find(run["env"]).id, {})
-    return dict(easy) if find_start(games).match else {}
-
-
-def choose_prior(games: list[Game]) -> str:
-    """Return the bundled model that guides a search in these games."""
-    start = find_start(games)
-    if not start.match and is_fixed(games):
-        return "mini-prior"
-    return start.prior or start.model
-
-
-def require_bundled_model(run: Draft, key: str, model: str) -> Iterator[Choice]:
-    """Refuse a run on free text that names no model under ``key``; a smoke run takes ``model``."""
-    values: dict[str, Any] = {}
-    set_nested(values, key, model if run["smoke_run"] else "")
-    yield Choice("any model can show that a run works", values)
-    if not run[key]:
-        raise ConfigError(
-            "these tasks list no commands, and no bundled model can write replies to them. Name a "
-            "pretrained model, e.g. --model smollm2"
-        )
+def lists_commands(env: str, kwargs: Mapping[str, Any]) -> bool:
+    """Return whether a game has admissible commands."""
+    is_hidden = kwargs.get("admissible_commands") is False
+    return not is_hidden and probe_traits(env, kwargs).lists_commands
 
 
 def find_obstacle(algorithm: str, agent: str, games: list[Game], *, probes: bool) -> str | None:
@@ -114,8 +98,9 @@ def find_obstacle(algorithm: str, agent: str, games: list[Game], *, probes: bool
         return "only the agent `zeroshot` can replay an episode"
     if len(games) != 1:
         return "the run has several games" if games else "the run has no game"
-    if not probes or (traits := probe_one_game(*games[0])) is None:
+    if not probes:
         return None
+    traits = probe_traits(*games[0], for_route=True)
     if not traits.can_snapshot:
         return "the game has no snapshots"
     return None if traits.is_fixed else "the game has chance, or differs between episodes"

@@ -13,30 +13,27 @@ from typing import Any
 from pz_agents.algorithms import TRAINERS, find_trainer, load_algorithm, name_algorithm
 from pz_agents.config import nest_model
 from pz_agents.config.origins import USER, Origin, Source, merge_sources
-from pz_agents.methods import METHODS, TEXT_PRIORZERO, select_trainer, trainer_name
+from pz_agents.methods import (
+    METHODS,
+    TEXT_PRIORZERO,
+    list_preset_names,
+    select_trainer,
+    trainer_name,
+)
 from pz_agents.models._specs import NAMED
 from pz_agents.models.size import LARGE_MODEL, count_parameters
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.settings.draft import Draft, Method
 from pz_agents.settings.earlier_runs import read_finished, read_tasks
-from pz_agents.settings.games import (
-    Game,
-    choose_prior,
-    find_start,
-    is_fixed,
-    list_games,
-    lists_commands,
-)
+from pz_agents.settings.games import Games
 from pz_agents.settings.presets import (
     NONE,
     RECOMMENDED,
     is_debug_mode,
     list_names,
     list_presets,
-    split_names,
 )
-from pz_agents.settings.probe import has_unlisted_turns
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 
@@ -70,7 +67,7 @@ def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Meth
     known |= given
     if name == "planner":
         given["algorithm"] = name
-    if NONE not in split_names(given.get("preset")):
+    if NONE not in list_preset_names(given):
         _refuse_other_method(name, known)
     sources = [Source(origin, {"algorithm": given["algorithm"]})]
     if name == "planner":
@@ -86,7 +83,7 @@ def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
     """Return pz's best algorithm for what is named, and the reason."""
     if before := read_run_settings(str(known["start_from"])) if known.get("start_from") else None:
         return before["algorithm"], "that of the run which it starts from"
-    names = [name for name in split_names(known.get("preset")) if name != RECOMMENDED]
+    names = [name for name in list_preset_names(known) if name != RECOMMENDED]
     of_rl = {"preset": ",".join(name for name in names if name in list_names("grpo"))}
     known = merge_sources([*list_presets(of_rl, "grpo"), Source(USER, known)]).values
     if "algorithm" in known:
@@ -97,9 +94,9 @@ def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
         list_presets(known, "grpo")  # a misspelt one may have been meant to name the game
     games = _list_games(known, "grpo")
     best = "grpo", "the game lists no commands to choose from"
-    if is_fixed(games):
+    if games.are_fixed:
         best = "priorzero", "every episode is the same game"
-    elif _always_lists(games):
+    elif games.always_list:
         best = "planner", "the game has new tasks, and lists its commands"
     if set(names) - set(list_names(best[0])) and set(names) <= set(list_names("grpo")):
         return "grpo", "the presets are for a language model"
@@ -120,7 +117,7 @@ def _refuse_other_method(name: str, known: Mapping[str, Any]) -> None:
 def _choose_planner(known: Mapping[str, Any], given: dict[str, Any]) -> Source:
     """Return which priors the planner has. If it has none, ``given`` loses their settings."""
     has_model = known["algorithm"] == TEXT_PRIORZERO
-    is_warm = NONE not in split_names(known.get("preset"))
+    is_warm = NONE not in list_preset_names(known)
     if known.get("start_from"):
         is_warm &= bool((read_run_settings(str(known["start_from"])) or {}).get("warm_start"))
     if "warm_start" in known:
@@ -147,7 +144,7 @@ def _choose_variant(given: Mapping[str, Any]) -> Source:
     if "variant" in known:
         is_text = known["variant"] == "text" and algorithm == "priorzero"
         return Source(Origin("derived"), {"world_model": "text"} if is_text else {})
-    if NONE in split_names(known.get("preset")):
+    if NONE in list_preset_names(known):
         return Source(Origin("derived"), {})
     before = read_run_settings(str(known["start_from"])) if known.get("start_from") else None
     world_model = known.get("world_model") or (before and before.get("world_model", "latent"))
@@ -156,7 +153,7 @@ def _choose_variant(given: Mapping[str, Any]) -> Source:
     if may_be_text and (world_model == "text" or _suits_text(games, known)):
         reason = "the language model does not know these tasks"
         values = {"variant": "text", "world_model": "text"}
-    elif is_fixed(games):
+    elif games.are_fixed:
         reason, values = "every episode is the same game", {"variant": "adventure"}
     else:
         reason = "the game differs between episodes"
@@ -164,13 +161,13 @@ def _choose_variant(given: Mapping[str, Any]) -> Source:
     return Source(Origin("rule", "variant", reason=reason), values)
 
 
-def _suits_text(games: list[Game], known: Mapping[str, Any]) -> bool:
+def _suits_text(games: Games, known: Mapping[str, Any]) -> bool:
     """Return whether one game has new tasks with lists, and a small model does not know them."""
-    if len(games) > 1 or is_fixed(games) or not _always_lists(games):
+    if len(games) > 1 or games.are_fixed or not games.always_list:
         return False
     language = known.get("language")
     named = known.get("model") or (isinstance(language, Mapping) and language.get("model"))
-    model, start = str(named or choose_prior(games)), find_start(games)
+    model, start = str(named or games.prior), games.start
     is_trained_here = read_play_record(model).in_env(games[0][0]).max_turns
     if is_trained_here or (model == start.model and not start.is_new):
         return False
@@ -179,14 +176,10 @@ def _suits_text(games: list[Game], known: Mapping[str, Any]) -> bool:
     return model in NAMED or 0 < count_parameters(model) < LARGE_MODEL
 
 
-def _always_lists(games: list[Game]) -> bool:
-    return lists_commands(games) and not any(has_unlisted_turns(*game) for game in games)
-
-
-def _list_games(known: Mapping[str, Any], algorithm: str) -> list[Game]:
+def _list_games(known: Mapping[str, Any], algorithm: str) -> Games:
     run = Draft(find_trainer({"algorithm": algorithm}).Settings, "settings", None)
     run.set(Source(USER, known))
     run.check_tasks()
     if not (isinstance(run["env"], str) and isinstance(run["env_kwargs"], Mapping)):
         run.with_values({"steps": 1}).validate()
-    return list_games(run)
+    return run.games

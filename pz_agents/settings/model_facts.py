@@ -65,7 +65,8 @@ def _read_model(name: str, parameters: float, stamp: object) -> ModelFacts:
 
 def is_large(model: str) -> bool:
     """Return whether a local model is too large to train in minutes; an unknown size counts."""
-    return not model.startswith("openai:") and not 0 < count_parameters(model) < SMALL_MODEL
+    is_local = bool(model) and not model.startswith("openai:")
+    return is_local and not 0 < count_parameters(model) < SMALL_MODEL
 
 
 def suits_native(model: str) -> bool:

@@ -17,8 +17,7 @@ from typing import Any
 
 from pz_agents.config import merge_settings
 from pz_agents.config.origins import Origin, Source
-from pz_agents.methods import LEARN, TEXT_PRIORZERO, TRAINER_PLACES
-from pz_agents.settings.draft import Choice, Draft
+from pz_agents.methods import LEARN, TEXT_PRIORZERO, TRAINER_PLACES, list_preset_names
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -43,11 +42,7 @@ _SIZE_OF_VARIANT = {"adventure": "adventure", "improve": "cpu", "new-tasks": "cp
 """The presets that lie below the tables of these variants."""
 
 
-def split_names(text: object) -> list[str]:
-    """Return the names in the setting `preset`, which has commas between them."""
-    return list(filter(None, map(str.strip, str(text or "").split(","))))
-
-
+@functools.cache
 def list_names(trainer: str) -> list[str]:
     """Return the names of the presets that a trainer, or an algorithm of RL, has."""
     return sorted(
@@ -63,12 +58,13 @@ def read_preset(name: str, trainer: str = "grpo") -> dict[str, Any]:
             hint = f" The algorithms that have it are {', '.join(owners)}; see --algorithm."
         raise ConfigError(f"No preset `{name}` of {trainer}.{hint} Known: {', '.join(known)}")
     files = (folder / f"{name}.toml" for folder in _list_folders(trainer))
-    return functools.reduce(merge_settings, (_read(file) for file in files if file.is_file()), {})
+    presets = (copy.deepcopy(_read(file)) for file in files if file.is_file())
+    return functools.reduce(merge_settings, presets, {})
 
 
 def list_presets(given: Mapping[str, Any], trainer: str) -> list[Source]:
     """Return the presets that ``given`` names, in their order."""
-    names = (name for name in split_names(given.get("preset")) if name not in (NONE, RECOMMENDED))
+    names = (name for name in list_preset_names(given) if name not in (NONE, RECOMMENDED))
     presets = [Source(Origin("preset", name), read_preset(name, trainer)) for name in names]
     return [Source(origin, _fit_game(values, given.get("env"))) for origin, values in presets]
 
@@ -85,16 +81,15 @@ def is_debug_mode() -> bool:
     return os.environ.get("DEBUG_MODE", "").lower() in ("1", "true")
 
 
-def list_defaults(run: Draft) -> Iterator[Source]:
+def list_defaults(trainer: str, algorithm: str, variant: str | None) -> Iterator[Source]:
     """Yield the table of a run's method, and that of its variant.
 
     Raises:
         ConfigError: the method has no such variant.
     """
-    trainer, algorithm, variant = run.kind.own_algorithm, run["algorithm"], run["variant"]
     if trainer:
         yield Source(Origin("method", algorithm), read_table(f"{trainer}/base"))
-    if variant in (None, "plain") or "variant" not in run.kind.model_fields:
+    if variant in (None, "plain"):
         return
     known = {"plain", *(file.stem for file in (_TABLES / algorithm).glob("*.toml"))} - {"base"}
     if variant not in sorted(known):
@@ -107,15 +102,9 @@ def list_defaults(run: Draft) -> Iterator[Source]:
     yield Source(origin, read_table(f"{algorithm}/{variant}"))
 
 
-def read_table(name: str) -> dict[str, Any]:
-    """Return the file ``tables/NAME.toml``."""
-    return _read(_TABLES / f"{name}.toml")
-
-
-def read_case(*keys: str) -> Choice:
-    """Return one case of ``tables/cases.toml``."""
-    values = functools.reduce(dict.__getitem__, keys, read_table("cases"))
-    return Choice(values.pop("why"), values)
+def read_table(name: str, *keys: str) -> Any:
+    """Return the file ``tables/NAME.toml``, or its section under ``keys``."""
+    return copy.deepcopy(functools.reduce(dict.__getitem__, keys, _read(_TABLES / f"{name}.toml")))
 
 
 def _list_folders(trainer: str) -> list[Path]:
@@ -123,10 +112,6 @@ def _list_folders(trainer: str) -> list[Path]:
     return [_PRESETS / name for name in names]
 
 
-def _read(file: Path) -> dict[str, Any]:
-    return copy.deepcopy(_parse(file))
-
-
 @functools.cache
-def _parse(file: Path) -> dict[str, Any]:
+def _read(file: Path) -> dict[str, Any]:
     return tomllib.loads(file.read_text("utf-8"))

@@ -9,11 +9,10 @@ from __future__ import annotations
 import functools
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from operator import itemgetter
-from typing import Any, cast
+from typing import Any
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.settings import DATA_ENV
@@ -32,11 +31,8 @@ _TURNS = 200
 _EXPERT_TURNS = 60
 """Turns that an expert may take where the catalogue allows fewer."""
 
-_COMPARED_TURNS = 10
-"""Turns in which a game has to answer alike under every seed, to count as fixed."""
-
-_ROUTE_TURNS = 60
-"""The same, to count as a game without chance."""
+_COMPARED_TURNS, _ROUTE_TURNS = 10, 60
+"""Turns in which a game has to answer alike under every seed, to count as fixed; for a route."""
 
 _SHAPED_TURNS = 4
 
@@ -76,7 +72,7 @@ def probe_environment(env: str, env_kwargs: Mapping[str, Any]) -> Probe:
     if env in (DATA_ENV, QUESTIONS_ENV):
         return Probe(limit=1)
     row = catalog.find(env)
-    modes = read_table("games")["known_lists"].get(row.family, {})
+    modes = read_table("games", "known_lists").get(row.family, {})
     if known := modes.get(str(env_kwargs.get("admissible_mode", "all"))):
         commands = tuple(known["commands"])
         is_listed = env_kwargs.get("admissible_commands") is not False
@@ -102,38 +98,34 @@ class GameTraits:
         is_fixed: every episode is the same task, so that a path can be replayed.
         lists_commands: it has admissible commands.
         is_shaped: several turns of one random episode paid other than their gain in score.
-        can_snapshot: it was played, and has snapshots.
+        can_snapshot: False if it was played, and has no snapshots.
     """
 
     is_fixed: bool
     lists_commands: bool
     is_shaped: bool = False
-    can_snapshot: bool = False
+    can_snapshot: bool = True
 
 
-def probe_traits(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits:
+def probe_traits(env: str, env_kwargs: Mapping[str, Any], *, for_route: bool = False) -> GameTraits:
     """Return a game's traits: from its catalogue row where that says enough, else by playing.
+
+    ``for_route`` always plays, and for longer.
 
     Raises:
         ConfigError: there is no such environment, or it does not take these arguments.
     """
     if env in (DATA_ENV, QUESTIONS_ENV):
-        return GameTraits(is_fixed=False, lists_commands=False)
+        return GameTraits(is_fixed=False, lists_commands=False, can_snapshot=False)
     row = catalog.find(env)
     family = catalog.find_family(row.family)
     has_splits = bool(row.train_kwargs or row.eval_kwargs)
     declared = GameTraits(family.has_rooms and not has_splits, family.lists_commands)
     # An adventure's arguments may name one story in place of its splits.
-    if row.family in catalog.families() and has_splits != family.has_rooms:
+    if row.family in catalog.families() and has_splits != family.has_rooms and not for_route:
         return declared
-    return _look(_probe_traits, env, env_kwargs, _COMPARED_TURNS) or declared
-
-
-def probe_one_game(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits | None:
-    """Return the traits that longer play shows; None for a game that cannot be made here."""
-    if env in (DATA_ENV, QUESTIONS_ENV):
-        return probe_traits(env, env_kwargs)
-    return cast(GameTraits | None, _look(_probe_traits, env, env_kwargs, _ROUTE_TURNS))
+    turns = _ROUTE_TURNS if for_route else _COMPARED_TURNS
+    return _look(_probe_traits, env, env_kwargs, turns) or declared
 
 
 def has_unlisted_turns(env: str, env_kwargs: Mapping[str, Any]) -> bool:
@@ -167,7 +159,7 @@ def _open(env_id: str, kwargs: Mapping[str, Any], *, listing: bool = True) -> cl
 
 
 def _meets_unlisted_turn(env_id: str, kwargs: Mapping[str, Any]) -> bool:
-    script, turns_left = _make_sorted_script(known_commands), _TURNS
+    script, turns_left = _make_sorted_script(), _TURNS
     with _open(env_id, kwargs) as env:
         for number in range(_EPISODES):
             # A run survives an episode in which the game fails, so its probe must too.
@@ -187,23 +179,18 @@ def _probe_traits(env_id: str, kwargs: Mapping[str, Any], turns: int) -> GameTra
     transcripts = set()
     with _open(env_id, kwargs) as env:
         for number in range(_EPISODES):
-            script = _make_sorted_script(itemgetter("admissible_commands"))
-            moves = list(play_script(env, script, _seed(number), turns))
+            moves = list(play_script(env, _make_sorted_script(), _seed(number), turns))
             first = moves[0]
-            lists_commands = first.info["admissible_commands"] is not None
             opening = (first.info["task_id"], first.info["instruction"], first.observation)
             played = [move for move in moves if move.command is not None]
-            shaped_turns = sum(
-                move.reward not in (0, move.next_info["score"] - move.info["score"])
-                for move in played
-            )
             transcripts.add((*opening, *((move.result, move.reward) for move in played)))
             if len(transcripts) > 1:
                 break
+    shaped = (m.reward not in (0, m.next_info["score"] - m.info["score"]) for m in played)
     return GameTraits(
         is_fixed=len(transcripts) == 1,
-        lists_commands=lists_commands,
-        is_shaped=shaped_turns >= _SHAPED_TURNS,
+        lists_commands=first.info["admissible_commands"] is not None,
+        is_shaped=sum(shaped) >= _SHAPED_TURNS,
         can_snapshot=env.can_snapshot,
     )
 
@@ -243,12 +230,12 @@ def _play(env: TextEnv, max_turns: int, *, by_expert: bool) -> Iterator[list[Mov
             return
 
 
-def _make_sorted_script(list_commands: Callable[[Info], Sequence[str] | None]) -> Script:
+def _make_sorted_script() -> Script:
     """Return a script that draws from a turn's commands, whatever their order."""
     rng = generator(0, "probe")
 
     def choose(info: Info) -> str | None:
-        commands = sorted(list_commands(info) or ())
+        commands = sorted(info["admissible_commands"] or ())
         return commands[rng.integers(len(commands))] if commands else None
 
     return choose

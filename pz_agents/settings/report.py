@@ -9,6 +9,7 @@ from pz_agents.config.differences import spell_setting
 from pz_agents.config.origins import flatten_settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models.bundled_tasks import describe_unfit_model
+from pz_agents.settings.games import list_games
 from pz_agents.settings.ignored import list_ignored
 from pz_agents.training.settings import RunSettings, TrainSettings
 
@@ -51,17 +52,10 @@ def describe_choices(settings: RunSettings) -> str:
 
 def list_remarks(settings: RunSettings) -> list[str]:
     """Return the warnings about a run's settings, on which only the user can decide."""
-    return [*_list_unfit_models(settings), *list_ignored(settings)]
-
-
-def _list_unfit_models(settings: RunSettings) -> list[str]:
-    """Return a warning for each game that the run's bundled model cannot read."""
     values = settings.resolved()
     model = (values.get("language") or values).get("model") or ""
-    games = [(QUESTIONS_ENV if values.get("datasets") else settings.env, settings.env_kwargs)]
-    for share in getattr(settings, "envs", ()):
-        env = getattr(share, "env", share)
-        shared = settings.env_kwargs if isinstance(share, str) or env == settings.env else {}
-        games.append((env, {**shared, **getattr(share, "env_kwargs", {})}))
-    texts = (describe_unfit_model(model, env, kwargs) for env, kwargs in games)
-    return [f"warning: {text}" for text in dict.fromkeys(texts) if text]
+    env = QUESTIONS_ENV if values.get("datasets") else settings.env
+    is_search = bool(settings.own_algorithm)
+    games = list_games(env, settings.env_kwargs, values.get("envs", ()), is_search=is_search)
+    unfit = dict.fromkeys(describe_unfit_model(model, *game) for game in games)
+    return [*(f"warning: {text}" for text in unfit if text), *list_ignored(settings)]

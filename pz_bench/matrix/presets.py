@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pz_agents.algorithms import is_algorithm
 from pz_agents.config.origins import merge_sources
-from pz_agents.settings.presets import NONE, list_presets, split_names
+from pz_agents.methods import list_preset_names
+from pz_agents.settings.presets import NONE, list_presets
 from pz_bench.cell import CellSettings
 
 
@@ -29,6 +30,6 @@ def write_out_presets(text: str, algorithm: str, env: str) -> CellSettings:
     if trains:
         decided = ("algorithm", "env", "model")
         cell["train"] = {name: value for name, value in values.items() if name not in decided}
-    if NONE in split_names(text):
+    if NONE in list_preset_names({"preset": text}):
         cell["train"] = {**(cell.get("train") or {}), "preset": NONE}
     return CellSettings.model_validate(cell)

@@ -11,13 +11,13 @@ from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.ppo import CriticSettings
 from pz_agents.config import Settings
 from pz_agents.learner.workload import Workload
+from pz_agents.methods import list_preset_names
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.ppo.prompts import make_answer_prior
 from pz_agents.priorzero.ppo.trials import RewardSettings
 from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.rollout.programs import single
-from pz_agents.settings.presets import split_names
 from pz_agents.training.settings import (
     PolicySettings,
     algorithm_options,
@@ -164,7 +164,7 @@ def _refuse_idle(values: Mapping[str, Any]) -> None:
     """Raise ConfigError where something is given that would do nothing."""
     if {"rewards", "prompt_template", "llm_temperature", "network", "replay"} <= values.keys():
         return  # what a run has written names every setting
-    presets = split_names(values.get("preset"))
+    presets = list_preset_names(values)
     algorithm = str(values.get("rl_algorithm", "grpo" if "grpo" in presets else "ppo"))
     for name in CriticSettings.model_fields:
         if name in values and load_algorithm(algorithm).critic is None:

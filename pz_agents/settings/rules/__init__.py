@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pz_agents.methods import TEXT_PRIORZERO
 from pz_agents.settings.draft import Draft, Rule
-from pz_agents.settings.presets import NONE, split_names
+from pz_agents.settings.presets import NONE
 from pz_agents.settings.rules import gpus, planner, policy, search, tasks
 
 _POLICY = (
@@ -89,7 +89,7 @@ _WRITTEN_OUT = (
 def list_rules(run: Draft) -> tuple[Rule, ...]:
     """Return the rules for a run's method."""
     trainer = run.kind.own_algorithm
-    if NONE in split_names(run["preset"]):
+    if NONE in run.presets:
         return _WRITTEN_OUT
     if not trainer:
         return _POLICY

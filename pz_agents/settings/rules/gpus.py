@@ -14,8 +14,7 @@ from pz_agents.models.size import LARGE_MODEL, count_parameters
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.prompting.conversation import NATIVE
 from pz_agents.runtime._gpus import Machine, describe_gpus
-from pz_agents.settings.draft import Choice, Draft
-from pz_agents.settings.games import list_games
+from pz_agents.settings.draft import Choice, Draft, read_case
 from pz_agents.settings.layouts import NODE_GPUS, choose_layout, plan_run
 from pz_agents.settings.model_facts import (
     choose_native_limit,
@@ -23,8 +22,8 @@ from pz_agents.settings.model_facts import (
     look_at_model,
     suits_native,
 )
-from pz_agents.settings.presets import list_names, read_case, read_preset
-from pz_agents.settings.rules.tasks import find_model, read_record
+from pz_agents.settings.presets import list_names, read_preset
+from pz_agents.settings.rules.tasks import read_record
 from pz_envs import catalog
 
 ADAPTER_RANK = 16
@@ -44,23 +43,21 @@ _ORZ_GROUPS, _PPO_GROUPS = 128, 64
 
 def this_machine(run: Draft) -> Iterator[Choice]:
     """The settings of a large model depend on the GPUs, so the run records them."""
-    model = find_model(run)
     is_placed = run["world_model"] != "text" or run["warm_start"] is not None
-    if model and is_placed and is_large(model):
+    if is_large(run.model) and is_placed:
         yield Choice("this machine", {"preset_gpus": describe_gpus()})
 
 
 def find_machine(run: Draft) -> Machine:
     """Return the machine that a run's settings are chosen for. A small model ignores GPUs."""
-    model = find_model(run)
-    return Machine.parse(run["preset_gpus"] or "cpu" if model and is_large(model) else "cpu")
+    return Machine.parse(run["preset_gpus"] or "cpu" if is_large(run.model) else "cpu")
 
 
 def follows_recipe(run: Draft) -> bool:
     """Return whether a large model learns from a game's rewards on GPUs."""
     if not find_machine(run).gpus or run["datasets"] or imitates(run["algorithm"]):
         return False
-    return count_parameters(find_model(run)) >= LARGE_MODEL
+    return count_parameters(run.model) >= LARGE_MODEL
 
 
 def for_learner(run: Draft, **values: Any) -> dict[str, Any]:
@@ -106,7 +103,7 @@ def study_recipe(run: Draft) -> Iterator[Choice]:
 def _read_study_game(run: Draft) -> dict[str, Any]:
     """Return the study's budget and limits in the run's game; nothing if it is none of its five."""
     name = f"r3l-{catalog.find(run['env']).family}"
-    if len(list_games(run)) != 1 or name not in list_names("grpo"):
+    if len(run.games) != 1 or name not in list_names("grpo"):
         return {}
     game = read_preset(name)
     del game["env"]
@@ -124,7 +121,7 @@ def _share(run: Draft, groups: int) -> int:
 
 def paper_recipe(run: Draft) -> Iterator[Choice]:
     """A prior is asked and trained as in its paper. The search stays the one that pz has tuned."""
-    variant, model = run["variant"], find_model(run)
+    variant, model = run["variant"], run.model
     if variant == "improve" and find_machine(run).gpus:
         yield read_case("on_gpus", variant)
     if not follows_recipe(run):

@@ -6,11 +6,9 @@ from collections.abc import Iterator
 
 from pz_agents.models import KINDS
 from pz_agents.models.size import count_parameters, imitation_rate
-from pz_agents.settings.draft import Choice, Draft
+from pz_agents.settings.draft import Choice, Draft, read_case
 from pz_agents.settings.model_facts import is_large
-from pz_agents.settings.presets import read_case
 from pz_agents.settings.rules.gpus import ADAPTER_RANK, find_machine
-from pz_agents.settings.rules.tasks import find_model
 from pz_envs import catalog
 
 _STEPS, _WARM_STEPS = 200, 44
@@ -27,7 +25,7 @@ _MEASURED_ADAPTERS = 1e9
 
 def teaching(run: Draft) -> Iterator[Choice]:
     """A language model waits for the warm start, and is then taught its episodes."""
-    model = find_model(run)
+    model = run.model
     if not model or run["warm_start"] is None:
         return
     if model.partition(":")[0] not in KINDS:

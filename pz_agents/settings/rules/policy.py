@@ -14,26 +14,23 @@ from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.size import LARGE_MODEL, SMALL_MODEL, imitation_rate, reinforcement_rate
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.prompting.conversation import NATIVE, find_template, write_reply
-from pz_agents.settings.draft import Choice, Draft
-from pz_agents.settings.games import (
-    find_obstacle,
-    find_start,
-    has_own_game,
-    is_fixed,
-    list_games,
-    lists_commands,
-    require_bundled_model,
-)
+from pz_agents.settings.draft import Choice, Draft, read_case
+from pz_agents.settings.games import Games, find_obstacle, lists_commands
 from pz_agents.settings.model_facts import (
     WRITES_COMMANDS,
     choose_native_limit,
     look_at_model,
     suits_native,
 )
-from pz_agents.settings.presets import read_case, read_preset, read_table, split_names
+from pz_agents.settings.presets import read_preset, read_table
 from pz_agents.settings.probe import Probe, choose_turn_limit, probe_environment
 from pz_agents.settings.rules.gpus import ADAPTER_RANK, find_machine, follows_recipe
-from pz_agents.settings.rules.tasks import RECORDED, ROUTE_MODELS, read_record
+from pz_agents.settings.rules.tasks import (
+    RECORDED,
+    ROUTE_MODELS,
+    read_record,
+    require_bundled_model,
+)
 
 _NOT_FRESH = (
     *("backend", "learner_ranks", "offload", "lora_rank", "trained_layers"),
@@ -62,12 +59,10 @@ _IMITATION_RATE, _IMITATION_RATES = 4e-4, {"tiny": 1.5e-4, "mini": 2e-4}
 
 def return_to_states(run: Draft) -> Iterator[Choice]:
     """In one fixed game, training returns to states that it has reached, to learn a route."""
-    games = list_games(run)
-    if not is_fixed(games):
+    games = run.games
+    if not games.are_fixed or find_obstacle(run["algorithm"], run["agent"], games, probes=False):
         return
-    if find_obstacle(run["algorithm"], run["agent"], games, probes=False):
-        return
-    needed = find_start(games).without_chance
+    needed = games.start.without_chance
     kwargs = {**needed, **run["env_kwargs"]} if run.record is None else run["env_kwargs"]
     obstacle = find_obstacle(run["algorithm"], run["agent"], games, probes=not needed)
     if not needed.items() <= kwargs.items():
@@ -80,15 +75,15 @@ def return_to_states(run: Draft) -> Iterator[Choice]:
 
 def bundled_policy(run: Draft) -> Iterator[Choice]:
     """A run starts from the game's bundled model; in a user's game, from a fresh one."""
-    games = list_games(run)
-    start, has_lists = find_start(games), lists_commands(games)
+    games = run.games
+    start, has_lists = games.start, games.have_lists
     if has_lists and run["return_to_states"]:
         yield Choice("the bundled model for routes", {"model": ROUTE_MODELS[-1]})
     elif start.match:
         yield Choice("the bundled model for this game", {"model": start.model})
-    elif has_lists and has_own_game(games) and _suits_fresh_model(run):
+    elif has_lists and not games.are_bundled and _suits_fresh_model(run):
         yield Choice("no bundled model knows this game", {"model": FRESH})
-    elif any(lists_commands([game]) for game in games) or imitates(run["algorithm"]):
+    elif any(lists_commands(*game) for game in games) or imitates(run["algorithm"]):
         yield Choice("the general bundled model", {"model": start.model})
     else:
         yield from require_bundled_model(run, "model", start.model)
@@ -111,23 +106,22 @@ def _is_plain_rl(run: Draft) -> bool:
 
 def _find_tuning(run: Draft) -> str:
     """Return what the run's model was tuned for: `fresh`, `route`, `game`, or nothing."""
-    games, model = list_games(run), run["model"]
+    games, model = run.games, run["model"]
     if not _is_plain_rl(run):
         return ""
-    if is_fresh(model) and lists_commands(games):
+    if is_fresh(model) and games.have_lists:
         return "fresh"
-    if model in ROUTE_MODELS and run["return_to_states"] and lists_commands(games):
+    if model in ROUTE_MODELS and run["return_to_states"] and games.have_lists:
         return "route"
-    start = find_start(games)
+    start = games.start
     return "game" if start.rl and model == start.model else ""
 
 
 def tuned_start(run: Draft) -> Iterator[Choice]:
     """A bundled model gets the sizes and rates that were tuned for it in this game."""
-    tuning, table = _find_tuning(run), read_table("games")
-    if not tuning:
+    if not (tuning := _find_tuning(run)):
         return
-    values = dict(find_start(list_games(run)).rl) if tuning == "game" else table[tuning]
+    values = dict(run.games.start.rl) if tuning == "game" else read_table("games", tuning)
     if options := values.pop("options", None):
         known = type(load_algorithm(run["algorithm"]).defaults).model_fields
         if run["algorithm"] != "grpo":  # its relatives differ from it by their scale
@@ -137,11 +131,11 @@ def tuned_start(run: Draft) -> Iterator[Choice]:
         values = {**values, "choose": True}
     if tuning == "fresh":
         yield from _fit_fresh_model(run, values)
-    yield Choice(f"{run['model']} in this game", {**table["rl"], **values})
+    yield Choice(f"{run['model']} in this game", {**read_table("games", "rl"), **values})
 
 
 def _fit_fresh_model(run: Draft, values: dict[str, Any]) -> Iterator[Choice]:
-    algorithm, probe = run["algorithm"], probe_environment(*list_games(run)[0])
+    algorithm, probe = run["algorithm"], probe_environment(*run.games[0])
     turns = min(probe.random_turns or choose_turn_limit(probe), run["max_turns"])
     steps = min(values["steps"], max(_FRESH_TURNS // turns, _FEWEST_FRESH_STEPS))
     yield Choice("long episodes get fewer steps", {"steps": steps})
@@ -208,7 +202,7 @@ def reply_limit(run: Draft) -> Iterator[Choice]:
         return
     model, probes = look_at_model(run["model"]), _probe_games(run)
     template = find_template(run["template"] or model.template.name)
-    is_answer = any(p.tag == "answer" for p in probes) and not lists_commands(list_games(run)[:1])
+    is_answer = any(p.tag == "answer" for p in probes) and not Games(run.games[:1]).have_lists
     has_gpu = find_machine(run).gpus > 0
     is_long = is_answer and template.by_family and model.parameters >= LARGE_MODEL
     if (template.name == NATIVE or is_long) and not run["choose"]:
@@ -230,7 +224,7 @@ def _is_sharded_trl(run: Draft) -> bool:
 
 
 def _probe_games(run: Draft) -> list[Probe]:
-    return [probe_environment(*game) for game in list_games(run)] or [Probe(limit=1)]
+    return [probe_environment(*game) for game in run.games] or [Probe(limit=1)]
 
 
 def _writes_commands(run: Draft) -> bool:
@@ -245,7 +239,7 @@ def _find_template(run: Draft) -> str | None:
     is_native = not has_format and suits_native(run["model"])
     # A restricted reply has no thought, so a prompt that asks for one only costs tokens. But `grid`
     # compares the model with itself as a prior, so both need the same template.
-    if run["choose"] and not (is_native and "grid" in split_names(run["preset"])):
+    if run["choose"] and not (is_native and "grid" in run.presets):
         return "brief"
     if run["reward_function"] and suits_native(run["model"]):
         return "chat"
@@ -282,13 +276,13 @@ def _choose_way(lists: Sequence[Sequence[tuple[int, int]]], *, has_engines: bool
 
 def exploration(run: Draft) -> Iterator[Choice]:
     """A small model that chooses from lists needs help to keep trying other commands."""
-    algorithm, model, games = base_name(run["algorithm"]), run["model"], list_games(run)
+    algorithm, model, games = base_name(run["algorithm"]), run["model"], run.games
     if algorithm == "r3l":
         yield read_case("retries")
     if run["correction"] != "none" and algorithm.startswith("r3l"):
         yield Choice("R3L's correction needs it", {"temperature": 1.0})
-    if model in PRETRAINED and run["choose"] and lists_commands(games) and not imitates(algorithm):
-        is_new = find_start(games).is_new
+    if model in PRETRAINED and run["choose"] and games.have_lists and not imitates(algorithm):
+        is_new = games.start.is_new
         if is_new:
             yield read_case("new_game")
         if algorithm in ("raft", "raft-pp") and (is_new or not _find_tuning(run)):
@@ -298,7 +292,7 @@ def exploration(run: Draft) -> Iterator[Choice]:
     chooses = run["choose"] in (True, "true", "whole") and run["agent"] == "zeroshot"
     if not (chooses and learns_from_rewards(algorithm) and suits_native(model)):
         return
-    if lists_commands(games) and not _writes_commands(run):
+    if games.have_lists and not _writes_commands(run):
         yield read_case("small_chat_model")
 
 
@@ -310,7 +304,7 @@ def run_size(run: Draft) -> Iterator[Choice]:
     yield Choice("AdamW's first updates are large", {"warmup_updates": updates})
     if not run.is_open("steps", "group_size", "groups_per_step"):
         return
-    turns = run["max_turns"] if list_games(run) else 1
+    turns = run["max_turns"] if run.games else 1
     turns = min(turns, 2 * max(probe.random_turns or turns for probe in _probe_games(run)))
     if find_machine(run).gpus:
         episodes, steps = 256, 200
@@ -344,7 +338,7 @@ def learning_rate(run: Draft) -> Iterator[Choice]:
 
 def algorithm_defaults(run: Draft) -> Iterator[Choice]:
     """What is left has the values of the algorithm's own preset."""
-    episodes = 16 if is_fixed(list_games(run)) else 100
+    episodes = 16 if run.games.are_fixed else 100
     yield Choice("how much the game's episodes differ", {"verdict_episodes": episodes})
     yield Choice("usual for this algorithm", {"steps": 200, **_read_algorithm(run)})
 

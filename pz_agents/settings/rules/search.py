@@ -12,21 +12,12 @@ from pz_agents.models._recipes import PREFIX as RECIPE
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.models.size import LARGE_MODEL, count_parameters, reinforcement_rate
 from pz_agents.policy_records.runs import read_run_settings
-from pz_agents.settings.draft import Choice, Draft
-from pz_agents.settings.games import (
-    choose_prior,
-    find_start,
-    has_own_game,
-    is_fixed,
-    list_games,
-    lists_commands,
-    require_bundled_model,
-)
+from pz_agents.settings.draft import Choice, Draft, read_case
 from pz_agents.settings.model_facts import choose_native_limit, is_large, suits_native
-from pz_agents.settings.presets import read_case, read_preset
+from pz_agents.settings.presets import read_preset
 from pz_agents.settings.probe import probe_traits
 from pz_agents.settings.rules.gpus import ADAPTER_RANK, find_machine, for_learner
-from pz_agents.settings.rules.tasks import find_model, is_fitted_search
+from pz_agents.settings.rules.tasks import is_fitted_search, require_bundled_model
 
 _TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 
@@ -37,16 +28,15 @@ def bundled_prior(run: Draft) -> Iterator[Choice]:
     """A prior is the game's bundled model, or else the general one."""
     if run["language"] is None:
         return
-    games = list_games(run)
-    model, reason = choose_prior(games), "the bundled model for this game"
-    if not (find_start(games).match or is_fixed(games) or lists_commands(games)):
-        yield from require_bundled_model(run, "language.model", model)
-    yield Choice(reason, {"language": {"model": model}})
+    games = run.games
+    if not (games.start.match or games.are_fixed or games.have_lists):
+        yield from require_bundled_model(run, "language.model", games.prior)
+    yield Choice("the bundled model for this game", {"language": {"model": games.prior}})
 
 
 def known_prompt(run: Draft) -> Iterator[Choice]:
     """A bundled prior is asked in the prompt that it knows; it can write no reply to others."""
-    model = find_model(run)
+    model = run.model
     is_bundled = model in (*PRETRAINED, *TAUGHT_PRIORS) or model.startswith(RECIPE)
     if is_bundled and not run["prompt_template"]:
         yield Choice("the prompt that the model knows", {"language": {"kind": "own"}})
@@ -56,12 +46,12 @@ def rewards(run: Draft) -> Iterator[Choice]:
     """A search learns from the score, or in a user's game from its rewards."""
     if not is_fitted_search(run):
         return
-    games = list_games(run)
+    games = run.games
     # Go-Explore tells states apart by their score, so shaping would make each one new.
     traits = (probe_traits(*game) for game in games)
-    if has_own_game(games) and not any(game.is_fixed and game.is_shaped for game in traits):
+    if not games.are_bundled and not any(game.is_fixed and game.is_shaped for game in traits):
         yield Choice("a user's game may pay more than its score", {"learns_from": "reward"})
-    if len(games) > 1 and run["world_model"] == "latent" and not is_fixed(games):
+    if len(games) > 1 and run["world_model"] == "latent" and not games.are_fixed:
         yield Choice("games may pay on different scales", {"normalize_rewards": True})
 
 
@@ -78,7 +68,7 @@ def start_heads(run: Draft) -> Iterator[Choice]:
 
 def prior_format(run: Draft) -> Iterator[Choice]:
     """A pretrained or served prior is asked in its own way."""
-    if not (model := find_model(run)):
+    if not (model := run.model):
         return
     is_served, is_taught = model.startswith("openai:"), run["warm_start"] is not None
     if is_served and run["algorithm"] != "priorzero-ppo":
@@ -89,12 +79,11 @@ def prior_format(run: Draft) -> Iterator[Choice]:
         is_scored = is_taught and not is_served and run["language.kind"] == "own"
         yield read_case("scored_pupil" if is_scored else "chat_prior")
     if run["variant"] == "improve" and is_large(model):
-        is_answer, has_gpu = not lists_commands(list_games(run)), find_machine(run).gpus > 0
-        limit = {"max_new_tokens": _LONG_REPLY}
+        is_answer, has_gpu = not run.games.have_lists, find_machine(run).gpus > 0
+        tokens = _LONG_REPLY
         if suits_native(model):
-            limit["max_new_tokens"] = choose_native_limit(
-                model, is_answer=is_answer, has_gpu=has_gpu
-            )
+            tokens = choose_native_limit(model, is_answer=is_answer, has_gpu=has_gpu)
+        limit = {"max_new_tokens": tokens}
         in_rollouts = limit if run["algorithm"] == "priorzero-ppo" else {}
         yield Choice("the length of this model's replies", {"language": limit, **in_rollouts})
 
@@ -103,8 +92,8 @@ def prior_reader(run: Draft) -> Iterator[Choice]:
     """The heads read the prior's hidden states, unless it has none that tell anything."""
     if run["variant"] != "improve":
         return
-    model = find_model(run)
-    if model in (*PRETRAINED, *TAUGHT_PRIORS) and find_start(list_games(run)).is_new:
+    model = run.model
+    if model in (*PRETRAINED, *TAUGHT_PRIORS) and run.games.start.is_new:
         yield read_case("unread_game")
     if model.startswith("openai:"):
         reason, encoder = "a served model gives no hidden states", _TEXT_ENCODER
@@ -117,10 +106,9 @@ def prior_reader(run: Draft) -> Iterator[Choice]:
 
 def prior_rate(run: Draft) -> Iterator[Choice]:
     """The size of a pretrained prior decides whether an adapter learns, and how fast."""
-    model = find_model(run)
-    if not (model and is_large(model)):
+    if not is_large(run.model):
         return
-    parameters = count_parameters(model) or LARGE_MODEL
+    parameters = count_parameters(run.model) or LARGE_MODEL
     rank = ADAPTER_RANK if parameters >= LARGE_MODEL else 0
     yield Choice("the model's size", for_learner(run, lora_rank=rank))
     has_adapter = run["lora_rank"] or run["language_learner.lora_rank"]
@@ -133,7 +121,7 @@ def prior_rate(run: Draft) -> Iterator[Choice]:
 def game_kind(run: Draft) -> Iterator[Choice]:
     """A method without variants is sized for one fixed game, or for new tasks."""
     algorithm = run["algorithm"]
-    if not is_fixed(list_games(run)):
+    if not run.games.are_fixed:
         own: Any = {"drrn": {"read_instruction": True}, LEARN: {"steps": 20}}.get(algorithm, {})
         if run["variant"] != "text":
             yield Choice("the game differs between episodes", {"verdict_episodes": 100, **own})

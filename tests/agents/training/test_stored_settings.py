@@ -47,7 +47,7 @@ def retune(monkeypatch):
     read = presets._read
 
     def read_retuned(file):
-        values = read(file)
+        values = dict(read(file))
         for path, value in list(flatten_settings(values)):
             if isinstance(value, float):
                 values = replace_value(values, path, 0.9 * value)
