@@ -1,8 +1,7 @@
-"""Makes the pictures of the viewer and a leaderboard in docs/images; it needs Chromium.
+"""Makes the pictures of the viewer in docs/images; it needs Chromium.
 
     python tools/pictures.py [SUITE]      # viewer-dark.png, from a committed store
     python tools/pictures.py --run RUN    # priorzero.png, one turn of the run's replay
-    python tools/pictures.py grid --page  # leaderboard.png, the README's
 
 priorzero.png is of PriorZero in the Sokoban of the matrix `from-rewards`, with seed 31.
 """
@@ -27,7 +26,6 @@ BROWSERS = ("chromium", "chromium-browser", "google-chrome", "chrome")
 
 _EPISODES = 5
 _ONE_TURN = "nav, #why, .instruction { display: none } #frame { display: block }"
-_FIRST_TABLE = "main > * + *, footer, .answer { display: none } header { margin-bottom: 1rem }"
 _OFFLINE = (
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars"),
     *("--disable-background-networking", "--disable-component-update", "--disable-sync"),
@@ -84,8 +82,7 @@ def main() -> None:
     leaderboards = runpy.run_path(str(TOOLS / "leaderboards.py"))
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("suite", nargs="?", default="quickstart", choices=leaderboards["suites"]())
-    parser.add_argument("--run", help="the folder of a PriorZero run with `recommended`")
-    parser.add_argument("--page", action="store_true", help="draw the suite's first table")
+    parser.add_argument("--run", help="the folder of a PriorZero run")
     parser.add_argument("--out", type=Path, default=TOOLS.parent / "docs" / "images")
     given = parser.parse_args()
     browser = next(filter(None, map(shutil.which, BROWSERS)), None)
@@ -93,9 +90,6 @@ def main() -> None:
         parser.error(f"none of {', '.join(BROWSERS)} is on the PATH; install Chromium")
     if given.run:
         name, image = "priorzero.png", draw_turn(browser, given.run)
-    elif given.page:
-        html = dict(leaderboards["all_files"]([given.suite]))[f"{given.suite}.html"]
-        name, image = "leaderboard.png", draw_part(browser, html.decode(), _FIRST_TABLE)
     else:
         episodes = dict(leaderboards["all_files"]([given.suite]))[f"{given.suite}-episodes.html"]
         name, image = "viewer-dark.png", screenshot(browser, episodes, (1100, 720))

@@ -71,28 +71,6 @@ summaries:
         - 各方法的预算不同。在 Countdown 和数学题中，PriorZero 从九个回答中挑选最好的；RL 方法只回答一次，但训练局数是它的 24 倍。在 Zork I 中，RL 方法的回合数是它的 9 至 16 倍；在 WebShop 中，训练局数是它的 2.4 倍。
         - 总体上 GRPO、OPMD 和 RAFT 不分上下。RL 方法在 WebShop 中都没有提升，也没有哪种方法明显胜过手写规则。R3L 在数学题中从未重试，所以该项和总体都没有排名。它的重试在其他游戏中没有帮助，但[在为它设计的游戏中](docs/algorithms/language-models.md#r3l)有效。
   - suite: from-rewards
-    text:
-      en: |
-        [More results](docs/results.md#learning-from-rewards-alone), without any imitation of an expert:
-
-        - In ALFWorld's unseen rooms, a linear policy that chooses among the listed commands learns from rewards to win {warm start alone @ ALFWorld unseen} %. With goals that people wrote, it wins {warm start alone @ ALFWorld, human goals} %.
-          pz's planner trains such a policy as its prior.
-        - In the same rooms, SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % after distillation from such a policy. Before, it wins {SmolLM2 untaught @ ALFWorld unseen} % of the first 50 games.
-        - In Sokoban with one box, the planner wins {planner @ Sokoban 6×6} % by searching in a learned model of the game's text. An unguided search in that model wins {blind, 256 @ Sokoban 6×6} %, and play without search {no search @ Sokoban 6×6} %.
-      zh: |
-        [更多结果](docs/results.md#learning-from-rewards-alone)，均不模仿任何专家：
-
-        - 在 ALFWorld 未见过的房间里，从列出的命令中选择的线性策略只靠奖励学习，胜率为 {warm start alone @ ALFWorld unseen} %；目标由人撰写时为 {warm start alone @ ALFWorld, human goals} %。pz 的 planner 会训练这样的策略作为先验。
-        - 在同样的房间里，SmolLM2-135M 从这种策略蒸馏后胜率为 {SmolLM2 taught @ ALFWorld unseen} %；蒸馏前在前 50 局中为 {SmolLM2 untaught @ ALFWorld unseen} %。
-        - 在单箱 Sokoban 中，planner 在学到的游戏文本模型中搜索时胜率为 {planner @ Sokoban 6×6} %；在该模型中做无引导的搜索为 {blind, 256 @ Sokoban 6×6} %，不搜索时为 {no search @ Sokoban 6×6} %。
-  - suite: real-math
-    text:
-      en: |
-        [On real math](leaderboards/real-math.md), without training, SmolLM2-1.7B solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % of GSM8K and {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} % of MATH-500, in line with its published scores.
-        It solves {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} % of DAPO-Math, where always answering "1" earns {most frequent answer @ DAPO-Math} %.
-      zh: |
-        [在真实的数学题上](leaderboards/real-math.md)，未经训练的 SmolLM2-1.7B 解出 GSM8K 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ GSM8K} % 和 MATH-500 的 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ MATH-500} %，与已发表的分数一致。在 DAPO-Math 上它解出 {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} %，而总是回答“1”可得 {most frequent answer @ DAPO-Math} %。
-  - suite: from-rewards
     page: docs/results.md
     text:
       en: |

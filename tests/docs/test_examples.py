@@ -69,6 +69,12 @@ def test_the_tool_agent_calls_both_tools_and_answers(tmp_path):
     assert len(episode.steps[0].samples) == 3
 
 
+def test_the_dqn_learns(tmp_path):
+    agent, env = str(EXAMPLES / "dqn_agent.py"), "pz/NumberLine-v0"
+    policy = pz_agents.train(algorithm="learn", agent=agent, env=env, steps=4, out=tmp_path / "run")
+    assert "it learned" in str(policy.verdict)
+
+
 def test_the_own_agent_wins_every_episode(run_example):
     table = run_example("agent_in_matrix.py")["results"].to_frame()
     assert list(table[table.row.str.contains("toward_target")].value) == [1.0]

@@ -25,9 +25,9 @@ def test_the_first_screen_says_what_pz_is_and_how_to_set_it_up():
         assert command in screen
 
 
-def test_the_picture_is_under_a_megabyte():
-    (picture,) = re.findall(r"!\[.*\]\((.+)\)", README)
-    assert (ROOT / picture).stat().st_size < 1_000_000
+def test_the_readme_has_at_most_900_words_outside_its_code_and_tables():
+    prose = re.sub(r"```.*?```|<!--.*?-->", "", README, flags=re.DOTALL)
+    assert len(re.sub(r"^\|.*", "", prose, flags=re.MULTILINE).split()) <= 900
 
 
 def test_the_make_targets_exist():
