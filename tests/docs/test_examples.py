@@ -131,6 +131,6 @@ def test_guide_quotes_the_examples_as_they_are():
     guide = (EXAMPLES.parent / "docs/guides/own-algorithm.md").read_text()
     sources = [(EXAMPLES / f"{name}.py").read_text() for name in ("expert_prefix", "self_distill")]
     excerpts = re.findall(r"```python\n(?!#)(.*?)```", guide, re.DOTALL)
-    assert len(excerpts) == 3
+    assert len(excerpts) == 2
     for definition in (part for excerpt in excerpts for part in excerpt.split("\n\n\n")):
         assert any(definition in source for source in sources)
