@@ -18,7 +18,7 @@ import functools
 import json
 import tempfile
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -52,11 +52,9 @@ WALKTHROUGH = (
 )
 
 
-def make_settings(
-    model: str | None, asked: Mapping[str, Any] | None = None, **changes: Any
-) -> PriorZeroSettings:
-    """Return the study's settings; unless ``asked`` otherwise, a model reads a short transcript."""
-    asked = asked or {"kind": "transcript", "reduction": "sum", "history": 2}
+def make_settings(model: str | None, **changes: Any) -> PriorZeroSettings:
+    """Return the study's settings, in which a model reads a short transcript."""
+    asked = {"kind": "transcript", "reduction": "sum", "history": 2}
     language = model and {"model": model, **asked}
     return settings_of(
         dict(
@@ -134,10 +132,10 @@ def is_synthetic(prior: str) -> bool:
     return prior.replace(".", "").isdigit()
 
 
-def count_steps(prior: str, seed: int, **language: Any) -> dict[str, int]:
+def count_steps(prior: str, seed: int) -> dict[str, int]:
     """Return the steps until training has found the target, and until evaluation reaches it.
 
-    Both are at most ``MOST_STEPS``, where a run ends. ``language`` replaces the study's settings.
+    Both are at most ``MOST_STEPS``, where a run ends.
     """
 
     class Trainer(PriorZeroTrainer):
@@ -148,7 +146,7 @@ def count_steps(prior: str, seed: int, **language: Any) -> dict[str, int]:
                 self.counters["failed_priors"] = 0
 
     model = None if prior == "none" or is_synthetic(prior) else prior
-    settings, found = make_settings(model, language, seed=seed, turns_per_step=250), MOST_STEPS
+    settings, found = make_settings(model, seed=seed, turns_per_step=250), MOST_STEPS
     with tempfile.TemporaryDirectory() as out, closing(Trainer(settings, Path(out), None)) as run:
         for step in range(1, MOST_STEPS // settings.turns_per_step + 1):
             run.collect(step)

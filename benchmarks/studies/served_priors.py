@@ -1,11 +1,9 @@
-"""What a language model behind a chat API is worth to PriorZero, as a ranker and as a proposer.
+"""What a language model behind a chat API is worth to PriorZero as a proposer.
 
 Every run has the preset `exploring` and the game's fixed seed. The mocks answer over HTTP, and see
 only the prompt. Each run has a server and draws of its own, so seeds share no reply.
 
-- `ranking`: the steps to 44 points in Zork I with the synthetic prior of prior_quality.py, in
-  process and served.
-- `zork`, `detective`: the score without a list. `inhumane`: with `fast` lists, which lack commands.
+The studies `zork` and `detective` have no list. `inhumane` has `fast` lists, which lack commands.
 
 The proposers:
 
@@ -15,7 +13,7 @@ The proposers:
   that the story's dictionary marks as a noun.
 - `lists` is no language model at all. Any other name is a model, as ``--model`` takes it.
 
-Each run adds a line to served_priors.jsonl, and is not repeated. The script prints tables of all
+Each run adds a line to served_priors.jsonl, and is not repeated. The script prints a table of all
 lines. It needs the story files (``PZ_DATA``).
 
     python benchmarks/studies/served_priors.py [STUDY...] [--players mock MODEL...] [--seeds 0 1]
@@ -37,7 +35,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
-from prior_quality import SyntheticPrior, count_steps, summarise
 
 from pz_agents.acting._rooms import Rooms
 from pz_agents.acting.root_prior import PriorInput
@@ -74,7 +71,6 @@ class Study(NamedTuple):
 
 
 STUDIES = {
-    "ranking": Study("pz/Zork1-v0", "fast", 2500, ("in process", "served"), range(8, 16)),
     "zork": Study("pz/Zork1-v0", None, 2000, ("mock", "rule"), range(3, 8)),
     "inhumane": Study("pz/Inhumane-v0", "fast", 2000, ("mock", "lists"), range(3, 11)),
     "detective": Study("pz/Detective-v0", None, 1500, ("nonsense", "rule")),
@@ -128,18 +124,6 @@ def read_commands(prompt: str, title: str) -> tuple[str, ...]:
     """Return the commands of the prompt's line that begins with this title."""
     line = re.search(rf"^\[{title}.*?\] (.*)", prompt, re.MULTILINE)
     return tuple(line[1].split("; ")) if line else ()
-
-
-def make_ranker(seed: int) -> Writer:
-    """Return the synthetic prior as a writer of the five best commands."""
-    prior = SyntheticPrior(SHARE, seed)
-
-    def write(prompt: str, _: int) -> list[str]:
-        moment = read_prompt(prompt)
-        order = np.argsort(-prior.score_actions([moment])[0].scores)
-        return [moment.commands[number] for number in order[:5]]
-
-    return write
 
 
 @functools.cache
@@ -242,11 +226,6 @@ def train_and_score(study: Study, language: dict[str, Any] | None, seed: int) ->
 def play(name: str, player: str, seed: int) -> dict[str, Any]:
     """Return the results of one run of a study."""
     study = STUDIES[name]
-    if player == "in process":
-        return count_steps(str(SHARE), seed)
-    if player == "served":
-        with serve(make_ranker(seed)) as model:
-            return count_steps(model, seed, **MOCKED)
     if player == "rule":
         with serve(make_rule(study.env)) as model:
             language = {"model": model, **MOCKED, "history": 0, "proposals": 256}
@@ -258,18 +237,11 @@ def play(name: str, player: str, seed: int) -> dict[str, Any]:
 
 
 def report(rows: Sequence[dict[str, Any]]) -> None:
-    """Print the steps to the target with their intervals, and each seed's scores."""
+    """Print each seed's scores."""
     groups = defaultdict(list)
     for row in sorted(rows, key=lambda row: (list(STUDIES).index(row["study"]), row["seed"])):
         groups[row["study"], row["player"]].append(row)
-    print("| Prior | Seeds | Steps until training finds 44 points | Until evaluation scores them |")
-    print("|---|---:|---:|---:|")
-    for player in STUDIES["ranking"].players:
-        if runs := groups.pop(("ranking", player), None):
-            steps = (summarise([run[name] for run in runs]) for name in ("found", "learned"))
-            cells = ["{:,.0f} [{:,.0f}, {:,.0f}]".format(*interval) for interval in steps]
-            print(f"| {player} | {len(runs)} | {' | '.join(cells)} |")
-    print("\n| Study | Proposer | Best in training | Evaluation | Requests | Idle steps |")
+    print("| Study | Proposer | Best in training | Evaluation | Requests | Idle steps |")
     print("|---|---|---:|---:|---:|---:|")
     for (name, player), runs in groups.items():
         found, scores = (", ".join(f"{run[key]:g}" for run in runs) for key in ("found", "score"))
