@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from pz_envs._records.record import MAX_DEPTH, MAX_DOCUMENT_BYTES, Record, RowError, excerpt
-from pz_envs._records.text import check_characters, is_fence, open_text, read_lines
+from pz_envs._records.text import check_characters, open_text, read_lines
 from pz_envs.errors import DataError
 
 _TOO_DEEP = f"lists and objects are nested more than {MAX_DEPTH} deep"
 _ROW_LISTS = ("data", "rows", "records", "items", "examples", "instances", "questions", "train")
-_VALUE = re.compile(r"[^\s\ufeff]")
+_GAP = re.compile(r"(?:[\s\ufeff]+|```\w*|//.*)*")  # also Markdown's fences, and comments
 _LAST_COMMA = re.compile(r",\s*+\]\s*+\Z")
 _ESCAPED_SURROGATE = re.compile(r"\\u[dD][89a-fA-F]")
 
@@ -97,16 +97,20 @@ def scan_json(path: Path, head: str) -> Iterator[Record]:
 
 def _is_document(path: Path, head: str) -> bool:
     """Return whether values may span lines, so that the file cannot be read line by line."""
-    line = head.lstrip().partition("\n")[0].strip()
+    line = head[_skip_gap(head) :].partition("\n")[0].strip()
     if line.startswith("[") or line == "{":
         return True
     return path.suffix.lower() == ".json" and line.endswith((",", "[", "{"))
 
 
+def _skip_gap(text: str, position: int = 0) -> int:
+    return next(_GAP.finditer(text, position)).end()
+
+
 def _scan_lines(path: Path) -> Iterator[Record]:
     file = str(path)
     for number, line in enumerate(read_lines(path), start=1):
-        if (text := line.strip()) and not is_fence(text):
+        if text := line[_skip_gap(line) :].rstrip():
             try:
                 yield _make_record(file, number, parse_json(text))
             except RowError as error:
@@ -142,8 +146,8 @@ def _read_document(path: Path) -> str:
 def _split_document(text: str) -> Iterator[Any]:
     """Yield the items of each array, and every other value. A list of messages is one row."""
     text, position = _LAST_COMMA.sub("]", text), 0
-    while start := _VALUE.search(text, position):
-        value, position = _DECODER.raw_decode(text, start.start())
+    while (position := _skip_gap(text, position)) < len(text):
+        value, position = _DECODER.raw_decode(text, position)
         is_rows = isinstance(value, list) and not (value and _is_message(value[0]))
         yield from value if is_rows else [value]
 

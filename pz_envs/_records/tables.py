@@ -29,7 +29,7 @@ from pz_envs._records.record import (
     RowError,
     excerpt,
 )
-from pz_envs._records.text import check_characters, is_fence, read_lines
+from pz_envs._records.text import check_characters, read_lines
 from pz_envs.errors import DataError, require
 
 HEADER_ROWS = 50
@@ -39,7 +39,7 @@ _BATCH_ROWS = 256
 _EXTRA = "pz-envs[data]"
 _MESSAGE_COLUMNS = ("messages", "conversations", "conversation", "prompt", "completion", "tools")
 _SEPARATORS = ",\t;|"
-_NO_VALUE = re.compile(r"nan|NaN|#(?:N/A|DIV/0!|VALUE!|REF!|NAME\?|NUM!|NULL!|ERROR!)")
+_NO_VALUE = re.compile(r"nan|NaN|#(?:N/A|DIV/0!|VALUE!|REF!|NUM!|NULL!|ERROR!)")
 _TEXT_FORMULA = re.compile(r'="([^"]*)"')
 _COMMA_NUMBER = re.compile(r"[-+]?[0-9]+(?P<groups>(?:[.'\s][0-9]{3})*),[0-9]+")
 _TOTAL = re.compile(r"(?:grand |sub ?)?(?:totals?|sum):?", re.IGNORECASE)
@@ -78,15 +78,13 @@ def scan_csv(path: Path, head: str, known: Collection[str]) -> Iterator[Record]:
     }
     for separator, top in tops.items():
         if names := _name_bare_options(top, known):
-            yield from _name_cells(
-                str(path), itertools.chain([(0, names)], _read_csv(path, separator))
-            )
-            return
+            rows = itertools.chain([(0, names)], _read_csv(path, separator))
+            return _name_cells(str(path), rows, known)
     # On a tie the first wins: a table with one column is split as its suffix says.
     order = sorted(tops, key=lambda separator: (separator == "\t") != (".tsv" in path.name.lower()))
     separator = max(order, key=lambda separator: _find_header(tops[separator], known)[0])
     start = _find_header(tops[separator], known)[1]
-    yield from _name_cells(str(path), itertools.islice(_read_csv(path, separator), start, None))
+    return _name_cells(str(path), itertools.islice(_read_csv(path, separator), start, None), known)
 
 
 def _name_bare_options(top: Sequence[Cells], known: Collection[str]) -> list[str]:
@@ -161,7 +159,7 @@ def scan_workbook(path: Path, known: Collection[str]) -> Iterator[Record]:
             f"{path} cannot be read, it is no Excel workbook, or an old or password-protected "
             f"Excel file ({error}). Save it as .xlsx or CSV"
         ) from error
-    yield from _name_cells(str(path), rows)
+    yield from _name_cells(str(path), rows, known)
 
 
 def _read_best_sheet(path: Path, book: Any, known: Collection[str]) -> list[tuple[int, Cells]]:
@@ -210,7 +208,9 @@ def _find_header(top: Sequence[Cells], known: Collection[str]) -> tuple[tuple[in
     return best, start
 
 
-def _name_cells(file: str, rows: Iterable[tuple[int, Cells]]) -> Iterator[Record]:
+def _name_cells(
+    file: str, rows: Iterable[tuple[int, Cells]], known: Collection[str]
+) -> Iterator[Record]:
     """Yield the rows after the first, with the first row's cells as column names."""
     filled = (row for row in rows if not _is_filler(row[1]))
     number, header = next(filled, (0, ()))
@@ -224,14 +224,15 @@ def _name_cells(file: str, rows: Iterable[tuple[int, Cells]]) -> Iterator[Record
         try:
             if following is None and _is_total(cells):
                 raise RowError("the last row looks like a total, not like data. Delete it")
-            yield Record(file, number, _make_row(names, cells))
+            yield Record(file, number, _make_row(names, cells, known))
         except RowError as error:
             yield Record(file, number, {}, str(error))
 
 
 def _is_filler(cells: Cells) -> bool:
     """Return whether a row is empty, or is the fence around text copied from Markdown."""
-    return all(cell is None for cell in cells) or (len(cells) == 1 and is_fence(str(cells[0])))
+    is_fence = len(cells) == 1 and re.fullmatch(r"```\w*", str(cells[0])) is not None
+    return is_fence or all(cell is None for cell in cells)
 
 
 def _is_total(cells: Cells) -> bool:
@@ -251,7 +252,7 @@ def _check_names(place: str, names: Iterable[str]) -> None:
         seen.add(name)
 
 
-def _make_row(names: Sequence[str], cells: Cells) -> dict[str, Any]:
+def _make_row(names: Sequence[str], cells: Cells, known: Collection[str]) -> dict[str, Any]:
     width = max((index + 1 for index, name in enumerate(names) if name), default=0)
     if any(cell is not None for cell in cells[width:]):
         raise RowError(
@@ -261,7 +262,12 @@ def _make_row(names: Sequence[str], cells: Cells) -> dict[str, Any]:
     for cell in cells:
         if isinstance(cell, str):
             check_characters(cell)
-    return {name: cell for name, cell in itertools.zip_longest(names, cells) if name}
+    # `#NAME?` is no question and no answer, but MMLU has it as an option.
+    return {
+        name: None if cell == "#NAME?" and normalize_name(name) in known else cell
+        for name, cell in itertools.zip_longest(names, cells)
+        if name
+    }
 
 
 def scan_parquet(file: Path | BinaryIO) -> Iterator[Record]:

@@ -67,11 +67,6 @@ def read_lines(path: Path) -> Iterator[str]:
             yield "" if line == "\x1a" else line.removeprefix("\ufeff")
 
 
-def is_fence(line: str) -> bool:
-    """Return whether a line opens or closes a block of code in Markdown."""
-    return line.startswith("```") and re.fullmatch(r"```\w*", line) is not None
-
-
 def check_characters(text: str) -> None:
     """Raise RowError if ``text`` holds bytes that were not UTF-8, or half a surrogate pair."""
     if text.isascii() or (match := _SURROGATE.search(text)) is None:

@@ -100,6 +100,11 @@ def test_only_the_right_option_wins(tmp_path, name, error, wins):
     assert count_wins(path, lambda n, question: letter_of((n + error) % 4, question)) == wins
 
 
+def test_option_that_a_spreadsheet_has_damaged_is_asked_as_published(tmp_path):
+    path = write(tmp_path / "mmlu.csv", lambda n: [ask(n), "a few", "some", "all", "#NAME?", "D"])
+    assert count_wins(path, lambda _, question: letter_of(r"#NAME\?", question)) == COUNT
+
+
 def test_right_answer_beside_wrong_ones_changes_its_place(tmp_path):
     env = Questions(write(tmp_path / "sciq.json", sciq), split="all")
     asked = (env.reset(options={"index": n})[0] for n in range(COUNT))
