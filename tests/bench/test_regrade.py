@@ -1,9 +1,11 @@
 """``pz-bench regrade`` on cells that an earlier grader has scored."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
+from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout.evaluate import play_held_out
@@ -65,12 +67,56 @@ def test_regrade_moves_scores_and_keeps_the_old_result(folder):
     assert regrade_cell(folder).kept is None
 
 
-def test_regrade_refuses_a_changed_file(folder, tmp_path):
+def test_regrade_refuses_a_changed_question(folder, tmp_path):
+    path = tmp_path / "questions.csv"
+    path.write_text(path.read_text().replace("plain?", "plain doubled?"))
+    with pytest.raises(ConfigError, match="another question today"):
+        regrade_cell(folder)
+    assert read_wins(folder) == {"Puzzle cut?", "Puzzle plain?"}
+    assert store.cell_folders(folder.parent) == [folder]
+
+
+def test_regrade_refuses_a_corrected_answer_that_the_agent_saw(folder, tmp_path):
+    cell = store.read_result(folder)
+    store.write_cell(
+        folder, replace(cell, spec=cell.spec.model_copy(update={"algorithm": "few-shot"}))
+    )
     path = tmp_path / "questions.csv"
     path.write_text(path.read_text().replace(",3", ",14"))
     with pytest.raises(ConfigError, match="has changed"):
         regrade_cell(folder)
-    assert read_wins(folder) == {"Puzzle cut?", "Puzzle plain?"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("env", [QUESTIONS_ENV, "pz/Math-v0"])
+def test_corrected_answer_is_regraded_and_not_measured_again(tmp_path, capsys, monkeypatch, env):
+    monkeypatch.chdir(tmp_path)
+    runs, path = tmp_path / "runs", tmp_path / "qa.csv"
+    (tmp_path / "three.py").write_text("def agent(observation, info):\n    return '3'\n")
+    row = {"algorithms": ["./three.py:agent", "random"], "environments": [env], "episodes": 2}
+    row["env_kwargs"] = {"path": "qa.csv", "split": "all"}
+    (tmp_path / "m.json").write_text(json.dumps({"name": "m", "rows": [row]}))
+
+    def write(answer, system="Be brief."):
+        path.write_text(f"question,answer,system\n1 + 2?,3,{system}\n5 - 2?,{answer},{system}\n")
+
+    def read_scores():
+        return [[e.score for e in cell.episodes] for cell in store.load_suite(runs, "m")]
+
+    write(4)
+    assert main(["run", "--matrix", "m.json"]) == 0
+    assert sum(read_scores()[0]) == 1
+    write(3, system="Answer in words.")
+    assert main(["regrade"]) == 3
+    for answer, wins in ((3, 2), (4, 1)):
+        write(answer)
+        assert main(["regrade"]) == 0
+        assert sum(read_scores()[0]) == wins
+        suite, cells = store.read_suite(runs, "m"), store.load(runs)
+        capsys.readouterr()
+        assert main(["run", "--matrix", "m.json"]) == 0
+        assert "warning" not in "".join(capsys.readouterr())
+        assert (store.read_suite(runs, "m"), store.load(runs)) == (suite, cells)
 
 
 @pytest.mark.slow
