@@ -153,14 +153,7 @@ def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str,
         _rename_ppo_settings(values)
     if isinstance(values.get("options"), dict):
         values["options"] = _upgrade_options(str(algorithm), values["options"], version)
-    # Every file of a folder that was not plainly held out was trained on, and a column `split`
-    # was ignored. Under today's rule, rows that were trained on would be held out.
-    if isinstance(values.get("datasets"), list):
-        values["datasets"] = [{"strict_splits": False, **entry} for entry in values["datasets"]]
-    if version <= 2 and isinstance(values.get("datasets"), list):
-        # A question was shown without its row's passage and options. A row's split follows from
-        # its prompt, so with them most held-out rows would be rows that were trained on.
-        values["datasets"] = [{"join_columns": False, **entry} for entry in values["datasets"]]
+    _keep_held_out_rows(values, version)
     if version <= 6 and any(map(values.get, ("read_room", "frontier", "exploring"))):
         values.setdefault("old_rooms", True)
     if not {"smoke", "debug"}.isdisjoint(str(values.get("preset")).split(",")):
@@ -349,6 +342,22 @@ def _keep_games(values: dict[str, Any]) -> None:
             else entry
             for entry in values["envs"]
         ]
+
+
+def _keep_held_out_rows(values: dict[str, Any], version: int) -> None:
+    """Write out how a run read its files; today's rules would hold out rows that it trained on.
+
+    Every file of a folder that was not plainly held out was trained on, and a column `split` was
+    ignored. Up to format 2 a question, whose hash decides its split, had no passage and options.
+    """
+    reading = {"strict_splits": False, **({"join_columns": False} if version <= 2 else {})}
+    if isinstance(values.get("datasets"), list):
+        values["datasets"] = [{**reading, **entry} for entry in values["datasets"]]
+    by_env = {"pz_agents.data:Questions": reading, "pz/Math-v0": {"strict_splits": False}}
+    for game in (values, *(values.get("envs") or ())):
+        arguments = game.get("env_kwargs") if isinstance(game, dict) else None
+        if isinstance(arguments, dict) and arguments.get("path"):
+            game["env_kwargs"] = by_env.get(str(game.get("env")), {}) | arguments
 
 
 def _merge_schedule(values: dict[str, Any]) -> None:

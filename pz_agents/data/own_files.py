@@ -44,7 +44,7 @@ def describe_split(env_id: str, env_kwargs: Mapping[str, Any]) -> SplitNote | No
 
         check_split(split)
         name, split = str(arguments["path"]), file_split(arguments.get("dataset", ""), split)
-        selection = select_problems(name, split)
+        selection = select_problems(name, split, arguments.get("strict_splits", True))
     elif row.family == "countdown" and arguments.get("source") not in (None, "generated", "tasks"):
         from pz_envs.countdown.puzzles import select_puzzles
 

@@ -73,10 +73,11 @@ def find_stored_reading(
     run: Mapping[str, Any], path: str, columns: Mapping[str, Any]
 ) -> dict[str, bool]:
     """Return the arguments with which ``path``, a file of ``run``, has that run's held-out rows."""
+    entries = [*(run.get("datasets") or ()), run.get("env_kwargs") or {}]
     reading = {
         name: False
         for name in ("join_columns", "strict_splits")
-        if any(entry.get(name) is False for entry in run.get("datasets") or ())
+        if any(entry.get(name) is False for entry in entries)
     }
     with contextlib.suppress(DataError):
         if not reading or _list_held_out(path, columns) == _list_held_out(

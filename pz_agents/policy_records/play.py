@@ -20,6 +20,7 @@ import pydantic
 
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.config import Settings, parse_settings
+from pz_agents.data import QUESTIONS_ENV
 from pz_agents.errors import ModelError
 from pz_agents.migrate import upgrade_play_record, upgrade_template
 from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder, read_own_template
@@ -144,8 +145,9 @@ class PlayRecord(Settings):
         return self.model_copy(update={"environments": limits})
 
     def has_file(self, path: str) -> bool:
-        """Return whether ``path`` is one of ``files``."""
-        return any(self._is_same_file(name, path) for name in self.files)
+        """Return whether ``path`` is one of ``files``, or was trained on as ``Questions``."""
+        names = (*self.files, self.in_env(QUESTIONS_ENV).env_kwargs.get("path"))
+        return any(self._is_same_file(name, path) for name in names if name)
 
     def file_kwargs(self, path: str) -> dict[str, Any]:
         """Return the arguments of ``Questions`` that the record decides for the file ``path``."""

@@ -85,7 +85,8 @@ def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
     if kwargs.get("path") is not None:
         split = file_split(kwargs.get("dataset", "generated"), kwargs.get("split"))
         with contextlib.suppress(PzError):  # making the environment reports a broken file
-            if not select_problems(str(kwargs["path"]), split).is_whole:
+            strict = kwargs.get("strict_splits", True)
+            if not select_problems(str(kwargs["path"]), split, strict).is_whole:
                 return {**named_file(kwargs["path"]), **SPLIT_RULE}
         return named_file(kwargs["path"])
     chosen = SETS.get(kwargs.get("dataset", "generated"))

@@ -46,6 +46,7 @@ class MathEnv(TextEnv):
         split: ``"train"`` or ``"test"``; None is train if there is one, or all of a file. The two
             never share a problem. ``"all"`` also takes a whole file; its test split is a tenth of
             its problems, chosen by their text.
+        strict_splits: of a folder or a column ``split``, train only on the part named ``train``.
         level: difficulty of generated problems, 1 to 5; None mixes them.
         tries: answers allowed. After a wrong one the problem is shown again.
         format_reward: reward for the first readable answer, right or wrong. It is paid once an
@@ -77,6 +78,7 @@ class MathEnv(TextEnv):
         dataset: str = "generated",
         path: str | None = None,
         split: str | None = None,
+        strict_splits: bool = True,
         level: int | None = None,
         tries: int = 1,
         format_reward: float = 0.0,
@@ -102,7 +104,7 @@ class MathEnv(TextEnv):
         self._problems: tuple[Problem, ...] | None = None
         if path is not None:
             chosen = file_split(dataset, split)
-            selection = select_problems(str(path), chosen)
+            selection = select_problems(str(path), chosen, strict_splits)
             if chosen == "test" and selection.is_whole:
                 warn_once(describe_too_small(str(path)))
             self._problems = selection.items

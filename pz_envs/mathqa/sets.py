@@ -136,24 +136,24 @@ def file_split(dataset: str, split: str | None) -> Split:
     return "all" if split is None or (is_test_set and split == "test") else cast(Split, split)
 
 
-def select_problems(path: str, split: Split) -> Selection[Problem]:
-    """Return the problems of one split of a user's file.
+def select_problems(path: str, split: Split, strict: bool = True) -> Selection[Problem]:
+    """Return the problems of one split of a user's file; for ``strict``, see ``find_source``.
 
     Raises:
         ConfigError: the file's format needs a package that is not installed.
         DataError: there is no such file, it cannot be read, or a row of it is no problem.
     """
-    source = find_source(path, split)
+    source = find_source(path, split, strict=strict)
     if source is None:
         raise DataError(
             f"No math file at {path}.{suggest_file(path)} Allowed: {CONTAINERS}, with columns such "
             "as `problem` and `answer`; or leave path out and name a dataset"
         )
-    return _select(source, split)
+    return _select(source, split, strict)
 
 
 @locked_cache(16)
-def _select(source: Source, split: Split) -> Selection[Problem]:
+def _select(source: Source, split: Split, strict: bool) -> Selection[Problem]:
     prefix = f"math/{Path(source.name).name.split('.')[0]}"
     prefix += f"/{split}" if source.is_published_split else ""
     problems, keys, parts, conflicts, notes = _load(source, prefix)
@@ -166,7 +166,7 @@ def _select(source: Source, split: Split) -> Selection[Problem]:
         )
     if source.is_published_split:
         return Selection(problems, 0)
-    return select_split(problems, keys, split, parts=parts)
+    return select_split(problems, keys, split, parts=parts if strict else ())
 
 
 @locked_cache(16)

@@ -13,6 +13,7 @@ import functools
 import hashlib
 import itertools
 import os
+import shlex
 import zlib
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -201,7 +202,7 @@ def shop_cache() -> Path:
 
 def deletion_advice(path: Path) -> str:
     """Return what to do with a damaged folder in the cache, a sentence."""
-    return f"It is remade when it is gone: rm -r '{path}'"
+    return f"It is remade when it is gone: rm -r {shlex.quote(str(path))}"
 
 
 def _encode(asin: str) -> bytes:

@@ -7,7 +7,9 @@ from stored_samples import store_config
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.evaluation.on_file import find_stored_reading
+from pz_agents.evaluation.plan import Policy, plan_evaluation
 from pz_agents.migrate import upgrade_settings
+from pz_agents.policy_records.play import record_of_settings
 from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_envs import make_env
@@ -68,6 +70,26 @@ def test_stored_run_keeps_its_held_out_rows_despite_a_column_split(tmp_path):
     run = upgrade_settings({"algorithm": "grpo", "datasets": [{"path": str(path)}]}, 12)
     env = make_env(QUESTIONS_ENV, path=str(path), **find_stored_reading(run, str(path), {}))
     assert sorted(env.unwrapped.row(seed)["answer"] for seed in env.task_range) == [2, 3, 10]
+
+
+@pytest.mark.parametrize("env", [QUESTIONS_ENV, "pz/Math-v0"])
+def test_stored_run_in_a_game_with_a_file_keeps_its_held_out_rows(tmp_path, env):
+    path = tmp_path / "rows.csv"
+    rows = (f"What is {n}?,{n},{('test', 'train')[n % 2]}\n" for n in range(30))
+    path.write_text("question,answer,split\n" + "".join(rows))
+    values = {"algorithm": "grpo", "model": "tiny", "env": env, "env_kwargs": {"path": str(path)}}
+    given = settings_of(values, "")
+    store_config(tmp_path, given.model_dump(mode="json") | {"format_version": 12})
+    resumed = keep_stored_values(given, tmp_path, "auto")
+    check_stored(tmp_path / "checkpoints/step_000001/config.json", resumed, tmp_path)
+    game = make_env(env, **resumed.env_kwargs, split="test")
+    asked = {game.reset(seed=0, options={"index": n})[0] for n in game.task_range}
+    assert asked == {"What is 2?", "What is 3?", "What is 10?"}
+    if env == QUESTIONS_ENV:
+        run = resumed.resolved()
+        policy = Policy("zeroshot", "tiny", record_of_settings(run), run)
+        planned = plan_evaluation(policy, env, 1, env_kwargs={"path": str(path)})
+        assert planned.env_kwargs["strict_splits"] is False
 
 
 @pytest.mark.parametrize(("version", "joins"), [(2, False), (3, True)])
