@@ -1,13 +1,16 @@
 """Lets a frozen dataclass with slots load pickles that were written before it gained a field.
 
 Users' stored objects and agents' memories hold pz's public records. Such a pickle lists the values
-in the order of the fields, so a new field goes last and has a default.
+in the order of the fields, so a new field goes last and has a default. Results, which have a store,
+change freely, and their pickles of another release are refused.
 """
 
 from __future__ import annotations
 
 import dataclasses
 from typing import Any, TypeVar
+
+from pz_envs.errors import DataError
 
 _Class = TypeVar("_Class", bound=type)
 
@@ -25,3 +28,20 @@ def _set_state(self: Any, state: list[Any]) -> None:
         else:
             value = field.default_factory() if callable(field.default_factory) else field.default
         object.__setattr__(self, field.name, value)
+
+
+def pickle_by_names(cls: _Class) -> _Class:
+    """Pickle the fields of ``cls`` with their names, and refuse a pickle that has other ones."""
+    cls.__getstate__ = _get_named_state  # type: ignore[method-assign, assignment]
+    cls.__setstate__ = _set_named_state  # type: ignore[attr-defined]
+    return cls
+
+
+def _get_named_state(self: Any) -> dict[str, Any]:
+    return {field.name: getattr(self, field.name) for field in dataclasses.fields(self)}
+
+
+def _set_named_state(self: Any, state: Any) -> None:
+    if not isinstance(state, dict) or tuple(state) != self.__slots__:
+        raise DataError("Another release of pz pickled these results. Load them from their store")
+    _set_state(self, list(state.values()))

@@ -17,6 +17,7 @@ from pz_bench.scores.returns import ReturnRange
 from pz_bench.stats import Aggregate, Standing
 from pz_bench.store import CellResult
 from pz_envs._editions import OTHER_DATA
+from pz_envs.pickles import pickle_by_names
 
 THRESHOLDS = tuple(round(0.02 * step, 2) for step in range(51))
 """Scores at which a performance profile is taken."""
@@ -108,6 +109,7 @@ class FamilyMean:
     high: float | None
 
 
+@pickle_by_names
 @dataclass(frozen=True, slots=True)
 class Row:
     """One line of the table.
