@@ -11,12 +11,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 
 import gymnasium
-from gymnasium.wrappers import TimeLimit
 
 from pz_envs import catalog
-from pz_envs._layers import list_wrappers
 from pz_envs._purpose import Request
-from pz_envs._wrapped import as_text_env
+from pz_envs._turn_limits import count_turns, read_clock, read_default, read_limit
 from pz_envs.errors import PzError
 from pz_envs.families import EnvRow
 from pz_envs.textenv import TextEnv
@@ -72,11 +70,9 @@ def _count_turns(env_id: str, kwargs: Mapping[str, Any]) -> int:
     """Return the turns that one of pz's games calls for with these arguments; 0: its default."""
     if not (kwargs and env_id.startswith("pz/")):
         return 0
-    with contextlib.suppress(PzError, TypeError, ValueError):  # making the game reports the cause
+    with contextlib.suppress(PzError):  # making the game reports the cause
         row = catalog.find(env_id)
-        count = getattr(catalog._factory(row), "_count_turns", None)
-        if count is not None and (turns := count({**row.kwargs, **kwargs})) > row.max_turns:
-            return int(turns)
+        return count_turns(row, catalog._factory(row), kwargs)
     return 0
 
 
@@ -104,7 +100,7 @@ def _read_limit(env_id: str, kwargs: str, edited: int) -> tuple[int, int]:
     with contextlib.suppress(Exception):  # foreign code: playing the game reports its fault
         if _needs_game(row):
             with open_game(env_id, json.loads(kwargs)) as (env, request):
-                return _limit_of(row, env, request), _read_clock(env) or _read_default(env)
+                return read_limit(row, env, request), read_clock(env) or read_default(env)
         if turns := _read_class_limit(row):
             return int(turns), int(turns)
     return row.max_turns, 0
@@ -136,20 +132,5 @@ class GameMaker:
         row = catalog.find(env_id)
         env, request = catalog._make_game(row, self._purpose, self._commands, self._kwargs)
         if self.needs_game:
-            self.turn_limit = _limit_of(row, env, request)
-        return as_text_env(env)
-
-
-def _read_clock(env: gymnasium.Env[Any, Any]) -> int:
-    clocks = [layer for layer in list_wrappers(env) if isinstance(layer, TimeLimit)]
-    return min((clock._max_episode_steps for clock in clocks), default=0)
-
-
-def _read_default(env: gymnasium.Env[Any, Any]) -> int:
-    return int(getattr(env.unwrapped, "default_max_turns", None) or 0)
-
-
-def _limit_of(row: EnvRow, env: gymnasium.Env[Any, Any], request: Request) -> int:
-    if turns := _read_clock(env):
-        return max(row.max_turns, turns)
-    return _read_default(env) or request.made.get(id(env.unwrapped), row).max_turns
+            self.turn_limit = read_limit(row, env, request)
+        return catalog._add_attempts(row, env, request, self._kwargs)

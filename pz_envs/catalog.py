@@ -33,7 +33,9 @@ from pz_envs._arguments import read_texts
 from pz_envs._audit_hook import expect_users_code
 from pz_envs._info_sources import source_of
 from pz_envs._purpose import Request, default_kwargs, passing_on
+from pz_envs._turn_limits import count_turns, read_limit
 from pz_envs._wrapped import as_text_env
+from pz_envs.attempts import Attempts
 from pz_envs.errors import ConfigError, EnvError, PzError, did_you_mean, install_command
 from pz_envs.families import EnvRow, Family, short_name
 from pz_envs.foreign import PARTNERS
@@ -41,6 +43,8 @@ from pz_envs.textenv import TextEnv
 from pz_envs.user_modules import is_pz_module, run_file
 
 ENTRY_POINT_GROUP = "pz_envs.families"
+
+MAX_ATTEMPTS = 100
 
 _GYMNASIUM = "gymnasium:make"
 _CLASS = re.compile(r"[A-Za-z_][\w.]*")
@@ -211,6 +215,7 @@ def make_env(
         admissible_commands: whether info lists them, where the environment lets one choose; None
             leaves its default.
         **kwargs: go to the constructor, over those of the row. ``"6"`` is 6 where a number fits.
+            ``attempts=3`` begins the task again after each loss; see ``pz_envs.attempts``.
 
     Raises:
         ConfigError: no such environment or purpose, or an argument that it does not take.
@@ -218,9 +223,47 @@ def make_env(
         EnvError: what is named makes no ``gymnasium.Env``.
     """
     row = find(env_id)
-    env = as_text_env(_make_game(row, purpose, admissible_commands, kwargs)[0])
+    game, request = _make_game(row, purpose, admissible_commands, kwargs)
+    env = _add_attempts(row, game, request, kwargs)
     source_of(env).env_id = row.id
     return env
+
+
+def make_registered(env_id: str, /, **kwargs: Any) -> gymnasium.Env[Any, Any]:
+    """Make a family's game for ``gymnasium.make``, which has added the row's arguments."""
+    row = find(env_id)
+    attempts, own = split_attempts(env_id, kwargs)
+    game: gymnasium.Env[Any, Any] = _factory(row)(**own)
+    return game if attempts == 1 else _add_attempts(row, game, Request(None, ()), kwargs)
+
+
+def split_attempts(env_id: str, kwargs: Mapping[str, Any]) -> tuple[int, Mapping[str, Any]]:
+    """Return the attempts of an episode, and the other arguments.
+
+    A game whose constructor has a parameter ``attempts`` keeps it.
+
+    Raises:
+        ConfigError: they are no whole number from 1 to ``MAX_ATTEMPTS``.
+    """
+    if "attempts" not in kwargs:
+        return 1, kwargs
+    row, own = find(env_id), dict(kwargs)
+    if "attempts" in {*inspect.signature(_factory(row)).parameters, *_game_parameters(row)}:
+        return 1, kwargs
+    if (text := str(own.pop("attempts"))) not in map(str, range(1, MAX_ATTEMPTS + 1)):
+        raise ConfigError(f"attempts={text:.40}: allowed are 1 to {MAX_ATTEMPTS}")
+    return int(text), own
+
+
+def _add_attempts(
+    row: EnvRow, game: gymnasium.Env[Any, Any], request: Request, kwargs: Mapping[str, Any]
+) -> TextEnv:
+    """Return ``game`` as a ``TextEnv``, with the attempts that ``kwargs`` ask for."""
+    attempts, own = split_attempts(row.id, kwargs)
+    if attempts == 1:
+        return as_text_env(game)
+    turns = count_turns(row, game, own) or read_limit(row, game, request)
+    return Attempts(as_text_env(game), attempts, turns)
 
 
 def _make_game(
@@ -233,7 +276,7 @@ def _make_game(
     if purpose not in ("train", "eval", None):
         raise ConfigError(f"make_env(purpose={purpose!r}): allowed are 'train', 'eval' and None")
     defaults = {**row.kwargs, **split_kwargs(row, purpose)} if purpose else default_kwargs(row)
-    chosen = {**defaults, **kwargs}
+    chosen = {**defaults, **split_attempts(row.id, kwargs)[1]}
     make = _factory(row)
     parameters = inspect.signature(make).parameters
     if admissible_commands is not None and "admissible_commands" in parameters:
@@ -325,7 +368,7 @@ def make_wrapped(env_id: str, **kwargs: Any) -> gymnasium.Env[str, str]:
         **kwargs: as for ``gymnasium.make``, e.g. ``max_episode_steps``, or for the class.
     """
     row = find(env_id)
-    if row.id in gymnasium.registry:
+    if row.id in gymnasium.registry and not (_is_registered(row) and "attempts" in kwargs):
         env = gymnasium.make(row.id, **kwargs)
         return env if isinstance(env.unwrapped, TextEnv) else as_text_env(env)
     return make_env(row.id, **kwargs)
@@ -392,7 +435,7 @@ def _register(family: Family) -> None:
             # `gymnasium.register` would search the whole registry twice for each id.
             gymnasium.registry[row.id] = EnvSpec(
                 row.id,
-                entry_point=row.entry_point,
+                entry_point=f"pz_envs._entry_points:{row.id}",
                 vector_entry_point=f"pz_envs.vector:{row.id}",
                 kwargs=default_kwargs(row),
                 order_enforce=False,

@@ -17,7 +17,7 @@ import signal
 import sys
 import time
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import closing
 from copy import deepcopy
@@ -34,6 +34,7 @@ import numpy as np
 from pz_envs._advice import list_advice
 from pz_envs._global_generators import OWN_GENERATOR, describe_use, read_states
 from pz_envs._wrapped import as_text_env
+from pz_envs.attempts import limit_attempts
 from pz_envs.catalog import families, find, make_env, make_wrapped, split_kwargs
 from pz_envs.errors import EnvError, PzError
 from pz_envs.imports import pause_gc
@@ -101,19 +102,23 @@ class _Subject:
     env_id: str | None
     make: Callable[[], TextEnv]
     seeds: tuple[int, ...]
+    kwargs: Mapping[str, Any]
 
 
 class _DoesNotApply(Exception):
     """A rule has nothing to look at in this environment."""
 
 
-def check_env(env: str | Callable[[], TextEnv], *, seeds: tuple[int, ...] = (0, 1)) -> Report:
+def check_env(
+    env: str | Callable[[], TextEnv], *, seeds: tuple[int, ...] = (0, 1), **kwargs: Any
+) -> Report:
     """Hold an environment against every rule.
 
     Args:
         env: an id of the table, or a function that makes a ``TextEnv`` (rules that need an id, such
             as the one about another process, are then skipped).
         seeds: the episodes that are played.
+        **kwargs: for the environment with that id.
 
     Raises:
         EnvError: a rule is broken; the message names it.
@@ -121,9 +126,9 @@ def check_env(env: str | Callable[[], TextEnv], *, seeds: tuple[int, ...] = (0, 
     """
     if isinstance(env, str):
         row = find(env)
-        subject = _Subject(row.id, row.id, lambda: make_env(row.id), seeds)
+        subject = _Subject(row.id, row.id, lambda: make_env(row.id, **kwargs), seeds, kwargs)
     else:
-        subject = _Subject(getattr(env, "__name__", repr(env)), None, env, seeds)
+        subject = _Subject(getattr(env, "__name__", repr(env)), None, env, seeds, {})
     started = time.perf_counter()
     passed: list[str] = []
     skipped: list[str] = []
@@ -149,7 +154,9 @@ class Verdict(NamedTuple):
     problem: str
 
 
-def check_many(env_ids: Sequence[str], *, jobs: int) -> Iterator[Verdict]:
+def check_many(
+    env_ids: Sequence[str], *, jobs: int, kwargs: Mapping[str, Any] | None = None
+) -> Iterator[Verdict]:
     """Check ids whose data are here in ``jobs`` child processes; yields verdicts as they come.
 
     An engine that crashes costs one verdict.
@@ -162,7 +169,7 @@ def check_many(env_ids: Sequence[str], *, jobs: int) -> Iterator[Verdict]:
     def check(env_id: str) -> Verdict:
         worker = idle.get()
         try:
-            report = worker.call("check", env_id)
+            report = worker.call("check", env_id, kwargs or {})
         except PzError as error:
             return Verdict(env_id, None, str(error))
         finally:
@@ -186,13 +193,13 @@ class _Checker:
     def __init__(self, folder: str) -> None:
         os.chdir(folder)  # a data root may be named relative to where the user is
 
-    def check(self, env_id: str) -> dict[str, Any]:
+    def check(self, env_id: str, kwargs: dict[str, Any]) -> dict[str, Any]:
         """Return the report of ``check_env`` as plain data."""
-        return asdict(check_env(env_id))
+        return asdict(check_env(env_id, **kwargs))
 
-    def transcript(self, env_id: str, seed: int) -> list[Any]:
+    def transcript(self, env_id: str, seed: int, kwargs: dict[str, Any]) -> list[Any]:
         """Return the ``transcript`` of an environment as ``gymnasium.make`` makes it."""
-        with closing(make_wrapped(env_id)) as env:
+        with closing(make_wrapped(env_id, **kwargs)) as env:
             return transcript(as_text_env(env), seed)
 
 
@@ -269,7 +276,7 @@ def _gymnasium(subject: _Subject) -> None:
     if subject.env_id is None:
         env: gymnasium.Env[str, str] = subject.make()
     else:
-        env = make_wrapped(subject.env_id)
+        env = make_wrapped(subject.env_id, **subject.kwargs)
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
@@ -397,7 +404,7 @@ def _other_process(subject: _Subject) -> None:
     seed = subject.seeds[0]
     with _checker(_TRANSCRIPT_S) as worker:
         try:
-            theirs = worker.call("transcript", subject.env_id, seed)
+            theirs = worker.call("transcript", subject.env_id, seed, subject.kwargs)
         except PzError as error:
             raise AssertionError(f"the other process failed: {error}") from error
     with closing(subject.make()) as env:
@@ -652,6 +659,7 @@ def _allow_bad_luck(env: TextEnv, lost_seed: int) -> None:
 
 def _play_expert(env: TextEnv, seed: int) -> tuple[Info | None, bool]:
     """Return the last info of the expert's episode (None without an expert), and if it ended."""
+    limit_attempts(env, _EXPERT_STEPS)
     env.reset(seed=seed, options={"expert": True})
     info: Info | None = None
     over = False
@@ -692,8 +700,8 @@ def _splits(subject: _Subject) -> None:
     if split_kwargs(row, "train") == split_kwargs(row, "eval"):
         raise _DoesNotApply("no `train_kwargs` and `eval_kwargs`, so no task is held out")
     tasks = []
-    for env in (make_env(row.id, purpose="train"), make_env(row.id, purpose="eval")):
-        with closing(env):
+    for purpose in ("train", "eval"):
+        with closing(make_env(row.id, purpose=purpose, **subject.kwargs)) as env:
             starts = (env.reset(seed=seed) for seed in range(_SPLIT_SEEDS))
             tasks.append({(info["task_id"], observation) for observation, info in starts})
     shared = sorted(task_id for task_id, _ in tasks[0] & tasks[1])

@@ -402,6 +402,7 @@ def check(
     jobs: Annotated[
         int | None, typer.Option("-j", "--jobs", help="Environments tested at once.", min=1)
     ] = None,
+    settings: _Settings = [],  # noqa: B006
 ) -> None:
     """Test environments by the rules that all keep.
 
@@ -412,14 +413,17 @@ def check(
 
     if bool(envs) == everything:
         raise ConfigError("give environments or --all, e.g. pz-envs check pz/Countdown-v0")
+    kwargs = dict(map(_parse_setting, settings))
     for env_id in envs or ():
-        fetch_if_free(env_id)
+        fetch_if_free(env_id, kwargs)
     chosen = rows() if everything else tuple(map(find, envs or ()))
-    if _check(chosen, jobs or count_cores(), absent_is_failure=not everything):
+    if _check(chosen, kwargs, jobs or count_cores(), absent_is_failure=not everything):
         raise typer.Exit(1)
 
 
-def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> bool:
+def _check(
+    chosen: Sequence[EnvRow], kwargs: dict[str, Any], jobs: int, *, absent_is_failure: bool
+) -> bool:
     """Check rows, print a line for each and totals for several; returns whether any failed."""
     import time
 
@@ -432,7 +436,7 @@ def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> b
 
     console = Console(highlight=False, markup=False, emoji=False, soft_wrap=True)
     started = time.monotonic()
-    lacks = {row.id: missing_for(row) for row in chosen}
+    lacks = {row.id: missing_for(row, kwargs) for row in chosen}
     family_of = {row.id: row.family for row in chosen}
     counts = {family: Counter[str]() for family in family_of.values()}
     for env_id, lack in lacks.items():
@@ -443,7 +447,8 @@ def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> b
     columns = (TextColumn("checking"), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=console, disable=not console.is_terminal) as progress:
         task = progress.add_task("", total=len(here))
-        for env_id, report, problem in check_many(here, jobs=min(jobs, max(len(here), 1))):
+        verdicts = check_many(here, jobs=min(jobs, max(len(here), 1)), kwargs=kwargs)
+        for env_id, report, problem in verdicts:
             count = counts[family_of[env_id]]
             if report is None:
                 count["failed"] += 1

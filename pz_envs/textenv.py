@@ -56,6 +56,9 @@ INFO_KEYS: tuple[str, ...] = (
 PARTIAL_COMMANDS = "partial_commands"
 """Key of ``info["extra"]`` in a turn whose list took too long: the commands found by then."""
 
+ATTEMPT_LOG = "attempt_log"
+"""Key of ``info["extra"]`` in a game with several attempts; see ``attempts.py``."""
+
 MAX_OBSERVATION = 5_000_000
 """The most characters in an observation: more than a context of a million tokens holds."""
 
@@ -458,6 +461,8 @@ class TextEnv(gymnasium.Env[str, str]):
         header = snapshot.header
         if header["family"] != self.family:
             raise EnvError(f"this snapshot is of {header['family']}, the environment {self.family}")
+        if ATTEMPT_LOG in header["outcome"]["extra"] and not hasattr(self, "attempt_turns"):
+            raise EnvError("this snapshot is of a game with `attempts`; make the game with them")
         try:
             self._load(snapshot.engine, header)
         except EnvError:  # refused: the episode goes on

@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from pz_envs._inspection import GameMaker
+from pz_envs.attempts import limit_attempts
 from pz_envs.catalog import find_family
 from pz_envs.errors import ConfigError, require
 from pz_envs.textenv import pay_at_cut
@@ -47,7 +48,7 @@ class Game:
     ) -> None:
         make = GameMaker(env, purpose, kwargs)
         self._env = make(env)
-        self._max_turns = make.turn_limit
+        self._max_turns = limit_attempts(self._env, make.turn_limit)
         self._prompt = find_family(self._env.family).prompt
         self._reminder = self._prompt.reminder if reminds else ""
         self.over = True

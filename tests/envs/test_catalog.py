@@ -22,7 +22,7 @@ def test_every_row_is_registered_once_with_no_step_limit() -> None:
     for row in pz_envs.rows():
         spec = gymnasium.registry[row.id]
         assert spec.max_episode_steps is None
-        assert spec.entry_point == row.entry_point
+        assert spec.entry_point == f"pz_envs._entry_points:{row.id}"
         assert spec.kwargs == row.kwargs
 
 
@@ -44,6 +44,7 @@ def test_the_table_holds_every_id_of_every_family() -> None:
         "textarena": 5,
         "toytext": 1,
         "vault": 1,
+        "lock": 1,
     }
     assert len({row.id for row in rows}) == len(rows)
     ids = {row.id for row in rows}
