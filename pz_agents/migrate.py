@@ -158,6 +158,10 @@ def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str,
         values.setdefault("old_rooms", True)
     if not {"smoke", "debug"}.isdisjoint(str(values.get("preset")).split(",")):
         values["smoke_run"] = True
+    if values.get("agent") == "reflexion":  # its attempts are now the game's
+        attempts = (kwargs := dict(values.get("agent_kwargs") or {})).pop("attempts", 3)
+        game = {"attempts": attempts, **(values.get("env_kwargs") or {})}
+        values |= {"agent_kwargs": kwargs, "env_kwargs": game}
     if algorithm in ("planner", "priorzero-planner"):
         values["tuning"] = {"drop_partial_credit": False, **values.get("tuning", {})}
     for name, switches in _DELETED_SETTINGS.items():

@@ -201,6 +201,8 @@ class Trajectory:
     False. Its ``error`` says why in words, and its ``failure`` as one of a closed set, which
     decides whether it is scored. ``error_notes`` hold the requests of the turn in which it failed.
     ``instruction`` is the environment's. ``cut_by_game``: its last step returned ``truncated``.
+    ``by_attempt`` has ``success`` and ``score_norm`` after each of a game's attempts, and in a
+    held-out episode the same without memory (``rollout/attempts.py``).
     """
 
     key: str
@@ -226,6 +228,7 @@ class Trajectory:
     error_notes: Mapping[str, Any] | None = None
     failure: Failure = ""
     cut_by_game: bool = False
+    by_attempt: Mapping[str, Sequence[float]] | None = None
 
     @property
     def sampled_tokens(self) -> int:

@@ -33,6 +33,7 @@ from pz_agents.search.tree import Floats
 from pz_agents.types import Action, Episode, Ids, Trajectory, Turn
 from pz_agents.worldmodel.search_records import NO_SEARCH, SearchRecord
 from pz_agents.worldmodel.texts import StateText, Texts, state_text
+from pz_envs.attempts import describe_lost
 from pz_envs.seeding import generator
 from pz_envs.textenv import TextEnv, has_partial_list, known_commands
 
@@ -223,6 +224,7 @@ class BaseActor:
                 "language model proposes commands"
             )
         commands = () if listed is None else tuple(dict.fromkeys(listed)) or _NO_COMMANDS
+        observation = describe_lost(info) + observation  # so that no window drops it
         past, lists, score = self._past[slot], self._lists[slot], float(info["score"])
         if before is None:
             past.clear()

@@ -162,6 +162,7 @@ class Collector:
         self._number, self._settings = number, settings
         kwargs = {"admissible_commands": True, **settings.env_kwargs}
         self._make_env = partial(catalog.make_env, purpose="train", **kwargs)
+        self._attempts = catalog.split_attempts(env, kwargs)[0]
         self._set_aside: SetAside | None = None
         if settings.eval_tasks == "set_aside" and settings.eval_episodes:
             self._set_aside = set_tasks_aside(self._make_env, self.env, settings.eval_episodes)
@@ -232,9 +233,10 @@ class Collector:
             episodes: that budget, in place of the settings'.
         """
         settings, actor = self._settings, actor or self.actor
-        quota = _Quota(settings.episodes_per_step, settings.turns_per_step, actor.training_turns)
+        turns = self._attempts * actor.training_turns
+        quota = _Quota(settings.episodes_per_step, settings.turns_per_step, turns)
         if episodes:
-            quota = _Quota(episodes, 0, actor.training_turns)
+            quota = _Quota(episodes, 0, turns)
         quota.deduct(spent)
         tasks = (
             (f"step{step}/episode{task}", derive_seed(settings.seed, "collect", step, task) % 2**31)
@@ -246,7 +248,7 @@ class Collector:
 
     def play_tasks(self, actor: BaseActor, seeds: Sequence[int]) -> list[Played]:
         """Play the training tasks with these seeds as an evaluation would, without exploration."""
-        quota = _Quota(len(seeds), 0, actor.turn_limit)
+        quota = _Quota(len(seeds), 0, self._attempts * actor.turn_limit)
         return self._play(actor, quota, ((f"task{seed}", seed) for seed in seeds), explores=False)
 
     def _play(
@@ -256,6 +258,7 @@ class Collector:
         settings, slots = self._settings, self._open_slots(actor, quota.most_episodes)
         played: list[Played] = []
         live: dict[int, _Live] = {}
+        limit = actor.training_turns if explores else actor.turn_limit
         while True:
             for place, slot in enumerate(slots):
                 if place not in live and (turns := quota.reserve(is_alone=not live)):
@@ -263,7 +266,7 @@ class Collector:
                     live[place] = _Live(len(played), key, env_seed, turns, explores)
                     played.append(Played())
                     self._random.add(self.env, is_alone=len(live) == 1)
-                    slot.begin(self.env, env_seed, None)
+                    slot.begin(self.env, env_seed, None, turns=limit)
             if not live:
                 self._random.stop()  # a user's prior learns next
                 if shows_score(self.env, [gain for episode in played for gain in episode.rewards]):

@@ -354,7 +354,9 @@ def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
     from pz_agents.policy_records.trained_tasks import episode_key
     from pz_agents.rollout.doubts import count_episode, describe_doubts, list_doubts
     from pz_agents.rollout.evaluate import summarize
+    from pz_agents.rollout.failures import select_scored
     from pz_agents.rollout.request_log import EpisodeLog, list_findings
+    from pz_agents.training.verdict.attempts import describe_attempts
 
     figures = summarize(played)
     doubts = describe_doubts(list_doubts(list(map(count_episode, played))))
@@ -363,6 +365,9 @@ def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
     elif doubts:
         say(f"The mean reward is {figures['reward']:.4g}{doubts}.", err=True)
     if not as_json:
+        scored = select_scored(played)
+        for line in describe_attempts([e.by_attempt for e in scored], [e.task_id for e in scored]):
+            say(line, err=True)
         say("\nAll metrics, for programs (--json prints them as JSON):", err=True)
     _print_figures(figures, as_json)
     _say_overlap(policy, map(episode_key, played))

@@ -356,7 +356,7 @@ class RowUpdater(Updater):
         minibatches: Sequence[NDArray[np.intp]],
         shares: NDArray[np.float64] | None,
     ) -> list[Totals]:
-        length = float(self.settings.max_turns * self.settings.max_new_tokens)
+        length = float(self.settings.episode_turns * self.settings.max_new_tokens)
         sums = []
         for part in minibatches:
             masks = [rows[number].mask for number in part.tolist()]

@@ -16,6 +16,7 @@ from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.returns import check_returns
 from pz_agents.llm_rl.trl_backend.arguments import check_backend
 from pz_agents.prompting.reflect_retry import reflect_retry
+from pz_agents.rollout.attempts import NEEDS_ATTEMPTS
 from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
@@ -70,6 +71,8 @@ def check_conflicts(settings: TrainSettings) -> None:
     from pz_agents.models import KINDS, untrainable
 
     options = algorithm_options(settings)
+    if settings.agent == "reflexion" and settings.episode_turns == settings.max_turns:
+        raise ConfigError(NEEDS_ATTEMPTS)
     if settings.backend == "trl":
         check_backend(settings)
     env_row(settings.env)

@@ -14,6 +14,7 @@ from pz_agents.llm_rl.environments import RunEnv
 from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.pretraining._recipe import Recipe, make_record
 from pz_agents.pretraining.kept import REVISION, KeptModel
+from pz_envs.attempts import limit_attempts
 from pz_envs.catalog import make_env
 from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import TextEnv, known_commands
@@ -90,7 +91,7 @@ def _play_episode(env: TextEnv, number: int, max_turns: int) -> Iterator[tuple[s
     rng = generator(0, "fresh", number)
     observation, info = env.reset(seed=number)
     yield info["instruction"].strip(), ()
-    for _ in range(max_turns):
+    for _ in range(limit_attempts(env, max_turns)):
         commands = sorted(known_commands(info) or ())
         yield observation.strip(), commands
         if not commands:

@@ -13,6 +13,7 @@ _EXAMPLES = {
     ),
     "gymcards": ("The number is still below the target, so I add.", "+"),
     "jericho": _ADVENTURE,
+    "lock": ("This dial was too low at 1, so I try the next digit.", "2"),
     "math": ("If 2x + 6 = 10, then 2x = 4, so x = 2.", "2"),
     "scienceworld": ("I need a thermometer, which may be in the kitchen.", "go to kitchen"),
     "sokoban": ("The box is on my left, and the target is behind it.", "left"),

@@ -38,6 +38,7 @@ from pz_agents.prompting._command_forms import (
 from pz_agents.prompting._example_replies import write_example
 from pz_agents.types import Ids, Step, Turn, shared_length
 from pz_envs._thoughts import drop_thoughts
+from pz_envs.attempts import describe_lost
 from pz_envs.catalog import families
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import Prompt
@@ -308,6 +309,7 @@ class Conversation:
     observation. A trajectory then has several training rows, and past replies in a fresh prompt are
     context only. Before a turn is dropped for lack of room, all past turns lose their lists of
     commands. A message that does not fit even alone loses its middle, which the prompt says.
+    Once a turn is dropped, the system message ends with the outcomes of the earlier attempts.
 
     If the template ``trims_past``, each prompt is rendered anew from text. A turn after a list or a
     thought then begins a new training row, with exactly the prompt that its reply was sampled from.
@@ -340,6 +342,7 @@ class Conversation:
         self._guidance = ""
         self._before_guidance = 0  # how many of the past turns
         self._is_rewritten = False  # the last prompt was not made by appending to the one before
+        self._is_whole = True  # no turn has been dropped
         self.left_out = 0
 
     @property
@@ -369,7 +372,7 @@ class Conversation:
         history = template.history
         if self._past and (history is None or len(self._past) <= history):
             if template.trims_past:
-                grown = self._join(_write_system(template, turn), self._past, self._user)
+                grown = self._join(self._write_system(template, turn), self._past, self._user)
             else:
                 grown = np.concatenate([self._ids, self._after(self._user, len(self._past))])
             if len(grown) <= self._room:
@@ -447,7 +450,6 @@ class Conversation:
         return render([{"role": "user", "content": f"{self._guidance}\n\n{user}"}])
 
     def _afresh(self, turn: Turn, template: Template) -> Ids:
-        system = _write_system(template, turn)
         history = template.history
         allowed = len(self._past) if history is None else min(len(self._past), history)
         count = (allowed + 1) // 2
@@ -455,7 +457,9 @@ class Conversation:
             count = allowed
         while True:
             self._before_guidance -= len(self._past) - count
+            self._is_whole &= count == len(self._past)
             self._past = self._past[len(self._past) - count :]
+            system = self._write_system(template, turn)
             ids = self._join(system, self._past, self._user)
             if len(ids) <= self._room:
                 return ids
@@ -463,6 +467,10 @@ class Conversation:
                 return self._cut_middle(system)
             if not self._drop_lists():
                 count //= 2
+
+    def _write_system(self, template: Template, turn: Turn) -> str:
+        system = system_text(template, str(turn.info.get("instruction", "")), reply_tag(turn))
+        return system if self._is_whole else f"{system}\n\n{describe_lost(turn.info)}".strip()
 
     def _join(self, system: str, past: list[_PastTurn], user: str) -> Ids:
         texts = [*(turn.message for turn in past), user]
@@ -511,10 +519,6 @@ class Conversation:
 def reply_tag(turn: Turn) -> str:
     """Return the tag that the episode's environment reads replies from."""
     return turn.episode.env.reply_tag if turn.episode.env is not None else "action"
-
-
-def _write_system(template: Template, turn: Turn) -> str:
-    return system_text(template, str(turn.info.get("instruction", "")), reply_tag(turn))
 
 
 def _family(turn: Turn) -> str | None:

@@ -35,6 +35,7 @@ from pz_agents.prompting._prompt_templates import (
 from pz_agents.prompting._resumed_turns import list_resumed_turns
 from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Trajectory, Turn, shared_length
+from pz_envs.attempts import describe_lost
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import text_env
 
@@ -139,7 +140,8 @@ class TemplatedAgent(CallableAgent):
         return episode
 
     def _list_variables(self, turn: Turn, episode: _Episode) -> dict[str, Any]:
-        variables = turn_variables(turn.index + 1, episode.opening, turn.observation, turn.info)
+        observation = describe_lost(turn.info) + turn.observation  # so that no window drops it
+        variables = turn_variables(turn.index + 1, episode.opening, observation, turn.info)
         return variables | self._sources
 
     def _write_question(self, turn: Turn) -> _Question:

@@ -23,8 +23,10 @@ from typing import Any, Protocol
 
 from pz_agents.errors import Failure
 from pz_agents.models.records import Noted, collect_records
+from pz_agents.rollout.attempts import score_attempts
 from pz_agents.rollout.request_log import mark_cut
 from pz_agents.types import Action, Episode, Step, Trajectory, Truncation, Turn
+from pz_envs.attempts import Attempts, limit_attempts, list_lost
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.seeding import derive_seed
@@ -37,6 +39,9 @@ _THREAD_NAME = "pz-env"
 
 CLOSE_SECONDS = 5.0
 
+_ENDS_ATTEMPT = "ends_attempt"
+"""The note of a step after which a limit of the loop has ended the attempt."""
+
 _logger = logging.getLogger(__name__)
 
 NO_LIMIT = 1_000_000
@@ -46,6 +51,8 @@ NO_LIMIT = 1_000_000
 @dataclass(frozen=True, slots=True)
 class Limits:
     """When an episode is cut short; ``Trajectory.truncated`` names the limit that did it.
+
+    In a game with several attempts, they hold for each.
 
     turns: actions sent.
     tokens: sampled tokens; the reply that passes the limit is still sent.
@@ -121,6 +128,8 @@ class LiveEpisode:
 
     ``began`` and ``asked`` are the loop's clock when the episode began and when the environment
     was last asked for something; ``told`` says whether the agent's ``start`` was called for it.
+    ``attempt_began`` is that clock for the present attempt. ``ending`` is the limit for which the
+    environment is ending it.
     """
 
     order: int
@@ -139,6 +148,8 @@ class LiveEpisode:
     invalid_streak: int = 0
     repeats: int = 0
     cut_by_game: bool = False
+    attempt_began: float = 0.0
+    ending: Truncation = ""
 
     @property
     def _watch(self) -> Watch | None:
@@ -183,6 +194,19 @@ class LiveEpisode:
             last = self.steps[-1]
             self.steps[-1] = replace(last, reward=last.reward + credit, score=last.score + credit)
 
+    def add_end_of_attempt(self, observation: str, reward: float, info: Mapping[str, Any]) -> None:
+        """Add to the last step what ``EnvSlot.end_attempt`` has led to."""
+        last = self.steps[-1]
+        notes = {**last.notes, _ENDS_ATTEMPT: self.ending}
+        self.steps[-1] = replace(
+            last, reward=last.reward + reward, score=info["score"], notes=notes
+        )
+        self.observation, self.info, self.ending = observation, info, ""
+
+    @property
+    def _attempt_turns(self) -> int:
+        return len(self.steps) - sum(int(lost["turns"]) for lost in list_lost(self.info))
+
     def _add(self, step: Step, result: str) -> None:
         again = bool(self.steps) and _is_repeat(self.steps[-1], step, result)
         self.repeats = self.repeats + 1 if again else 1
@@ -203,6 +227,9 @@ class LiveEpisode:
                 env=self.slot.env,
                 resumed_steps=tuple(self.steps),
             )
+        if self.steps and not self._attempt_turns:
+            self.tokens = self.invalid_streak = self.repeats = 0
+            self.attempt_began = self.asked
         index = len(self.steps)
         reward = self.steps[-1].reward if self.steps else 0.0
         seed = derive_seed(run_seed, "turn", spec.key, index)
@@ -210,11 +237,13 @@ class LiveEpisode:
 
     def limit_reached(self, limits: Limits, now: float) -> Truncation:
         """Return the first limit that is reached, or an empty string."""
-        if len(self.steps) >= limits.turns:
+        if not self._attempt_turns:
+            return ""
+        if self._attempt_turns >= limits.turns:
             return "turns"
         if self.tokens >= limits.tokens:
             return "tokens"
-        if limits.seconds is not None and now - self.began >= limits.seconds:
+        if limits.seconds is not None and now - self.attempt_began >= limits.seconds:
             return "time"
         if self.invalid_streak >= limits.invalid_streak:
             return "invalid"
@@ -256,6 +285,7 @@ class LiveEpisode:
             instruction=str(info.get("instruction", "")),
             failure=failure if error else "",
             cut_by_game=self.cut_by_game,
+            by_attempt=score_attempts(info, has_failed=bool(error)),
         )
 
 
@@ -304,16 +334,29 @@ class EnvSlot:
         env_seed: int,
         options: dict[str, Any] | None,
         resume: Resume | None = None,
+        *,
+        turns: int,
     ) -> None:
         """Ask for a new episode, in the environment that is there if its id fits.
 
+        If the game has several attempts, each gets so many ``turns``.
         The value that comes of it is (observation, info, whether it began at ``resume``).
         """
-        self._submit(partial(self._begin, env_id, env_seed, options, resume))
+        self._submit(partial(self._begin, env_id, env_seed, options, resume, turns))
 
     def step(self, text: str) -> None:
         """Ask for one step."""
         self._submit(partial(self._step, text))
+
+    @property
+    def has_attempts(self) -> bool:
+        """Whether its game begins again after a loss."""
+        return self.env is not None and isinstance(self.env.unwrapped, Attempts)
+
+    def end_attempt(self) -> None:
+        """Ask such a game to end the present attempt; the value is like that of a step."""
+        game: Any = self.env
+        self._submit(game.unwrapped.end_attempt)
 
     def take_notes(self) -> Mapping[str, Any]:
         """Return, once, what the episode's watch has noted of the last step."""
@@ -356,10 +399,16 @@ class EnvSlot:
             self.env_id = env_id
 
     def _begin(
-        self, env_id: str, env_seed: int, options: dict[str, Any] | None, resume: Resume | None
+        self,
+        env_id: str,
+        env_seed: int,
+        options: dict[str, Any] | None,
+        resume: Resume | None,
+        turns: int,
     ) -> Any:
         self._open(env_id)
         assert self.env is not None
+        limit_attempts(self.env, turns)
         self._watch = None if resume is None else resume.watch
         observation, info = self.env.reset(seed=env_seed, options=options)
         if resume is None:
@@ -453,6 +502,8 @@ def _replay(env: TextEnv, observation: str, info: Info, resume: Resume) -> tuple
             return None
         reply = mark_cut(env, step.action, step.sample, step.notes)
         observation, _, terminated, truncated, info = env.step(reply)
+        if _ENDS_ATTEMPT in step.notes and isinstance(env.unwrapped, Attempts):
+            observation, _, terminated, truncated, info = env.unwrapped.end_attempt()
         if terminated or truncated:
             return None
     return (observation, info) if observation == resume.observation else None

@@ -16,12 +16,13 @@ from typing import Any, Literal
 
 from pz_agents.config.differences import describe_other_play
 from pz_agents.protocols import Agent, AgentFunction, PlaysEpisodes
+from pz_agents.rollout.attempts import NEEDS_ATTEMPTS, NO_MEMORY, play_with_controls
 from pz_agents.rollout.capacity import capacity_kwargs, count_roomy
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.evaluation import Evaluation, LoadedRun, list_differences
 from pz_agents.rollout.failures import count_failed_as_worst, select_scored
 from pz_agents.rollout.loop import run_episodes
-from pz_agents.rollout.overlap import choose_concurrency
+from pz_agents.rollout.overlap import choose_concurrency, list_wrapped
 from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs import catalog
@@ -154,7 +155,12 @@ def play_held_out(
     check_episodes(episodes if isinstance(episodes, int) else len(episodes))
     numbers = range(episodes) if isinstance(episodes, int) else episodes
     specs = list_held_out(env_id, numbers, first_seed)
-    return run_episodes(player, specs, make_env=make, **options)
+    play = partial(run_episodes, player, make_env=make, **options)
+    if catalog.split_attempts(env_id, kwargs)[0] > 1:
+        return play_with_controls(play, specs)
+    if getattr(list_wrapped(player)[-1], "_needs_attempts", False):
+        raise ConfigError(NEEDS_ATTEMPTS)
+    return play(specs)
 
 
 def _warn_of_other_play(
@@ -212,6 +218,8 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         at their greatest length; ``truncated``, the share of episodes that a limit ended; and the
         number that ``failed``. Success and ``score_norm`` are absent where no maximum is told.
         ``no_call`` counts a program's episodes that never asked the model, if there are any.
+        With several attempts there are ``success_within_1``, ``success_without_memory_within_1``,
+        and so on.
     """
     scored = select_scored(played)
     success = _mean([float(item.success) for item in scored])
@@ -233,6 +241,10 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         "truncated": _mean([float(reached_limit(item)) for item in played]),
         "failed": sum(item.status == "failed" for item in played),
     }
+    for key in ("success", f"success{NO_MEMORY}"):
+        wins = filter(None, ((item.by_attempt or {}).get(key) for item in scored))
+        for number, column in enumerate(zip(*wins, strict=False), start=1):
+            figures[f"{key}_within_{number}"] = _mean(column)
     return drop_untold(figures | count_without_call(played), played)
 
 

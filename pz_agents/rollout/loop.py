@@ -34,6 +34,7 @@ from pz_agents.models.throttle import FIRST_LIMIT, MAX_LIMIT, Throttle
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.rollout._cache_budget import CacheBudget
 from pz_agents.rollout.activity import count_episode, count_turn, note_reward
+from pz_agents.rollout.attempts import CONTROL
 from pz_agents.rollout.capacity import has_spare_memory
 from pz_agents.rollout.episode import (
     EnvSlot,
@@ -277,8 +278,13 @@ class _Rollout:
             self._random.add(spec.env_id, is_alone=not self._live)
             slot = self._take_slot(spec.env_id)
             now = self._now()
-            self._live[slot] = LiveEpisode(next(self._order), spec, slot, began=now, asked=now)
-            slot.begin(spec.env_id, spec.env_seed, self._options, spec.resume)
+            self._live[slot] = LiveEpisode(
+                next(self._order), spec, slot, now, now, attempt_began=now
+            )
+            options = self._options
+            if spec.kind == CONTROL:
+                options = {**(options or {}), "attempts": 1}
+            slot.begin(spec.env_id, spec.env_seed, options, spec.resume, turns=self.limits.turns)
         self._budget.allow_more(len(self._live) - self._first_room)
         return bool(self._live)
 
@@ -331,7 +337,7 @@ class _Rollout:
         seconds = self.limits.seconds
         if seconds is None:
             return live.asked + _HUNG_SECONDS
-        return max(live.began + seconds, live.asked + seconds / 10)
+        return max(live.attempt_began + seconds, live.asked + seconds / 10)
 
     def _wait_until(self) -> float:
         """Return the moment until which it is right to wait for environments at work."""
@@ -405,21 +411,34 @@ class _Rollout:
             live.begin(*finished.value)
             self._open_turn(live)
             return []
-        self._paces[live.spec.env_id].add(finished.seconds)
         observation, reward, terminated, cut, info = finished.value
+        if limit := live.ending:
+            live.add_end_of_attempt(observation, reward, info)
+            if cut:
+                return [self._end(live, truncated=limit)]
+            self._open_turn(live)
+            return []
+        self._paces[live.spec.env_id].add(finished.seconds)
         if asked := [{**item.record, "other_model": item.model} for item in finished.noted]:
             live.action = replace(live.action, notes=add_requests(live.action.notes, asked))
         live.record(observation, reward, info)
-        live.cut_by_game = bool(cut)
         step = live.steps[-1]
         note_reward(step.reward)
         count_turn(valid=step.valid, replies=step.replies, cut_replies=step.cut_replies)
         truncated: Truncation = ""
         if not terminated:
-            truncated = live.limit_reached(self.limits, self._now()) or ("turns" if cut else "")
+            truncated = live.limit_reached(self.limits, self._now())
+        # A game with attempts applies the loop's turn limit itself.
+        live.cut_by_game = bool(cut) and not (truncated and live.slot.has_attempts)
+        if cut and not (terminated or truncated):
+            truncated = "turns"
         if (stopped := stop_of(step.notes)) and (terminated or stopped == "context"):
             truncated = stopped
         if truncated and not (cut or terminated):
+            if truncated != "context" and live.slot.has_attempts:
+                live.ending, live.asked = truncated, self._now()
+                live.slot.end_attempt()
+                return []
             live.add_credit_at_cut()
         if terminated or truncated:
             return [self._end(live, terminated, truncated)]

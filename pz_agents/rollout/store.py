@@ -531,12 +531,9 @@ def encode(trajectory: Trajectory) -> bytes:
         "steps": [_plain_step(trajectory.key, step) for step in trajectory.steps],
         "lengths": lengths,
     }
-    if trajectory.error_notes is None:
-        del document["error_notes"]
-    if not trajectory.cut_by_game:
-        del document["cut_by_game"]
-    if not trajectory.failure:
-        del document["failure"]
+    for name in ("error_notes", "cut_by_game", "failure", "by_attempt"):
+        if not document[name]:
+            del document[name]
     text = json.dumps(document, separators=(",", ":")).encode()
     arrays = [array.astype(array.dtype.newbyteorder("<")).tobytes() for array in [*ids, *log_probs]]
     body = b"".join([text, *arrays])

@@ -26,6 +26,7 @@ class Start(NamedTuple):
     needs: Mapping[str, Any] = {}
     lists: Mapping[str, Any] = {}
     is_new: bool = False
+    fresh_steps: int = 0
     without_chance: Mapping[str, Any] = {}
 
     def fits(self, env: str, kwargs: Mapping[str, Any]) -> bool:
@@ -37,7 +38,10 @@ class Start(NamedTuple):
 
 
 class Games(list[Game]):
-    """The games of a run; none for a run on files."""
+    """The games of a run, each with one attempt; none for a run on files."""
+
+    attempts = 1
+    """The most that one of them has in the run."""
 
     @property
     def are_fixed(self) -> bool:
@@ -76,11 +80,16 @@ class Games(list[Game]):
 
 def list_games(env: str, kwargs: Mapping[str, Any], shares: Any, *, is_search: bool) -> Games:
     """Return the games of `env`, `env_kwargs` and `envs`. A search gives all the same arguments."""
-    games = Games([(env, kwargs)])
+    given = [(env, kwargs)]
     for share in shares if isinstance(shares, list | tuple) else [shares]:
         entry: dict[str, Any] = {"env": share} if isinstance(share, str) else dict(share)
         shared = kwargs if is_search or entry["env"] == env else {}
-        games.append((entry["env"], {**shared, **entry.get("env_kwargs", {})}))
+        given.append((entry["env"], {**shared, **entry.get("env_kwargs", {})}))
+    games = Games()
+    for name, arguments in given:
+        attempts, own = catalog.split_attempts(name, arguments)
+        games.append((name, own))
+        games.attempts = max(games.attempts, attempts)
     return games
 
 
@@ -90,7 +99,7 @@ def lists_commands(env: str, kwargs: Mapping[str, Any]) -> bool:
     return not is_hidden and probe_traits(env, kwargs).lists_commands
 
 
-def find_obstacle(algorithm: str, agent: str, games: list[Game], *, probes: bool) -> str | None:
+def find_obstacle(algorithm: str, agent: str, games: Games, *, probes: bool) -> str | None:
     """Return why a run cannot return to states; None if it can. ``probes`` plays its game."""
     if not learns_from_rewards(algorithm):
         return "the algorithm does not learn from rewards"
@@ -98,6 +107,8 @@ def find_obstacle(algorithm: str, agent: str, games: list[Game], *, probes: bool
         return "only the agent `zeroshot` can replay an episode"
     if len(games) != 1:
         return "the run has several games" if games else "the run has no game"
+    if games.attempts > 1:
+        return "the game begins again after a loss"
     if not probes:
         return None
     traits = probe_traits(*games[0], for_route=True)

@@ -47,7 +47,7 @@ from pz_agents.runtime._gpus import Machine
 from pz_agents.training.monitors import MonitorName
 from pz_agents.training.schedules import EarlyStopping
 from pz_envs._formats import FORMAT_KEY, check_format
-from pz_envs.catalog import load_object
+from pz_envs.catalog import load_object, split_attempts
 from pz_envs.errors import ConfigError
 
 TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
@@ -119,7 +119,7 @@ class RunSettings(Settings):
     first. A resumed run counts the time that it has used. 0 ends a stopped run where it is."""
 
     max_turns: int = pydantic.Field(default=10, ge=1)
-    """Turn limit of an episode."""
+    """Turn limit of an episode; in a game with `attempts`, of each attempt."""
 
     save_every: int = pydantic.Field(default=20, ge=1)
     """Steps between checkpoints; the last step is always saved."""
@@ -207,6 +207,11 @@ class RunSettings(Settings):
     def _with_origins(self, origins: Origins) -> Self:
         object.__setattr__(self, "_origins", origins)
         return self
+
+    @property
+    def episode_turns(self) -> int:
+        """The most turns of an episode, over all its attempts."""
+        return self.max_turns * split_attempts(self.env, self.env_kwargs)[0]
 
     @property
     def origins(self) -> Origins:

@@ -143,7 +143,7 @@ class Footprint:
                 self.teacher = (find_recipe_model(teacher) or shape_of(teacher)).parameters
         self.parks = self.offload and self.sleeps  # tried, and kept if the learner then fits
         if self.parks:
-            tokens = max(self.row(settings.max_turns), self.micro_batch())
+            tokens = max(self.row(settings.episode_turns), self.micro_batch())
             self.parks = sum(self.learner(tokens).values()) <= machine.usable
 
     def episode(self, turns: int) -> int:
@@ -161,7 +161,7 @@ class Footprint:
     def micro_batch(self) -> int:
         """Return the most tokens that the settings allow a micro-batch of several rows."""
         settings = self.settings
-        batch = self.row(settings.max_turns) * settings.groups_per_step * settings.group_size
+        batch = self.row(settings.episode_turns) * settings.groups_per_step * settings.group_size
         return min(settings.max_tokens_per_microbatch or batch, batch)
 
     def state(self) -> dict[str, int]:
@@ -316,7 +316,7 @@ class Footprint:
         """
         if not self.settings.engines:
             return {}
-        shape, context = self.shape, context or self.episode(self.settings.max_turns)
+        shape, context = self.shape, context or self.episode(self.settings.episode_turns)
         parts = self.sampler(context, min(shape.context, _PREFILL_TOKENS))
         if self.machine.gpus:
             # Logits, log-probs, probabilities and noise, in float32.
@@ -359,7 +359,7 @@ class Footprint:
 
     def experience(self) -> int:
         """Return the bytes of ``experience.db`` after the last step, if episodes use all turns."""
-        settings, turns = self.settings, self.settings.max_turns
+        settings, turns = self.settings, self.settings.episode_turns
         episodes = settings.steps * settings.groups_per_step * settings.group_size
         tokens = self.prompts.total(turns) + turns * USED_REPLY * settings.max_new_tokens
         return round(STORED_BYTES * episodes * tokens)

@@ -107,7 +107,7 @@ def plan_memory(
         WrongModelError: the model's shape is not known; see ``shape_of``.
     """
     run = Footprint(settings, machine, prompts)
-    row, longest = run.row(run.settings.max_turns), run.longest_row()
+    row, longest = run.row(run.settings.episode_turns), run.longest_row()
     tokens = max(row, run.micro_batch())
     if machine.gpus:
         tokens = max(min(tokens, longest), run.row(1))
@@ -200,4 +200,4 @@ def shortened_context(settings: Any) -> int:
     except WrongModelError:
         return 0
     context = run.engine_context()
-    return context if run.episode(run.settings.max_turns) <= context < run.shape.context else 0
+    return context if run.episode(run.settings.episode_turns) <= context < run.shape.context else 0

@@ -79,10 +79,10 @@ def bundled_policy(run: Draft) -> Iterator[Choice]:
     start, has_lists = games.start, games.have_lists
     if has_lists and run["return_to_states"]:
         yield Choice("the bundled model for routes", {"model": ROUTE_MODELS[-1]})
+    elif has_lists and (start.fresh_steps or not games.are_bundled) and _suits_fresh_model(run):
+        yield Choice("no bundled model knows this game", {"model": FRESH})
     elif start.match:
         yield Choice("the bundled model for this game", {"model": start.model})
-    elif has_lists and not games.are_bundled and _suits_fresh_model(run):
-        yield Choice("no bundled model knows this game", {"model": FRESH})
     elif any(lists_commands(*game) for game in games) or imitates(run["algorithm"]):
         yield Choice("the general bundled model", {"model": start.model})
     else:
@@ -137,8 +137,9 @@ def tuned_start(run: Draft) -> Iterator[Choice]:
 def _fit_fresh_model(run: Draft, values: dict[str, Any]) -> Iterator[Choice]:
     algorithm, probe = run["algorithm"], probe_environment(*run.games[0])
     turns = min(probe.random_turns or choose_turn_limit(probe), run["max_turns"])
-    steps = min(values["steps"], max(_FRESH_TURNS // turns, _FEWEST_FRESH_STEPS))
-    yield Choice("long episodes get fewer steps", {"steps": steps})
+    most = run.games.start.fresh_steps or values["steps"]
+    steps = min(most, max(_FRESH_TURNS // (turns * run.games.attempts), _FEWEST_FRESH_STEPS))
+    yield Choice("the length of this game's episodes", {"steps": steps})
     if run["steps"] != steps:  # another length is taken whole
         del values["early_stopping"]
     if getattr(load_algorithm(algorithm).defaults, "scale", None) == "group":
@@ -306,6 +307,7 @@ def run_size(run: Draft) -> Iterator[Choice]:
         return
     turns = run["max_turns"] if run.games else 1
     turns = min(turns, 2 * max(probe.random_turns or turns for probe in _probe_games(run)))
+    turns *= run.games.attempts
     if find_machine(run).gpus:
         episodes, steps = 256, 200
     elif look_at_model(run["model"]).parameters < SMALL_MODEL:

@@ -51,6 +51,8 @@ def rewards(run: Draft) -> Iterator[Choice]:
     traits = (probe_traits(*game) for game in games)
     if not games.are_bundled and not any(game.is_fixed and game.is_shaped for game in traits):
         yield Choice("a user's game may pay more than its score", {"learns_from": "reward"})
+    if games.attempts > 1:
+        yield Choice("an earlier win pays more", {"learns_from": "reward"})
     if len(games) > 1 and run["world_model"] == "latent" and not games.are_fixed:
         yield Choice("games may pay on different scales", {"normalize_rewards": True})
 

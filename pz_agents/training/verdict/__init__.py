@@ -18,6 +18,7 @@ from pz_agents.migrate import upgrade_verdict
 from pz_agents.policy_records.runs import find_run_folder, read_run_settings
 from pz_agents.policy_records.variant import Variant, describe_variant
 from pz_agents.training._run_files import read_versioned_json
+from pz_agents.training.verdict.attempts import describe_attempts
 from pz_agents.training.verdict.measures import (
     Columns,
     avoids_costs,
@@ -191,6 +192,7 @@ class Verdict:
             ``after`` is the whole agent.
         warm_start: likewise for the trained warm start alone, in a run that has one.
         variant: what ran, and whether the trained agent searches.
+        attempts: by environment, the lines on each attempt of the trained player.
     """
 
     step: int
@@ -199,6 +201,7 @@ class Verdict:
     model_alone: Mapping[str, tuple[Comparison, ...]] = field(default_factory=dict)
     warm_start: tuple[Comparison, ...] = ()
     variant: Variant | None = None
+    attempts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     @property
     def learned(self) -> bool:
@@ -236,6 +239,7 @@ class Verdict:
                 f"Verdict{where}: {no_wins}{comparison.headline()}",
                 f"  {comparison.describe_episodes()}, with 95 % intervals:",
                 *comparison.table(),
+                *self.attempts.get(comparison.env, ()),
             ]
             for when, comparisons in self.model_alone.items():
                 lines += [
@@ -334,7 +338,11 @@ def build_verdict(
     variant = None
     if settings:
         variant = describe_variant(settings, imagined_steps=stored.get("imagined_steps"))
-    return Verdict(stored["step"], comparisons, notes, model_alone, warm_start, variant)
+    attempts = {
+        env: tuple(describe_attempts(episodes, stored["tasks"][env]))
+        for env, episodes in stored.get("attempts", {}).items()
+    }
+    return Verdict(stored["step"], comparisons, notes, model_alone, warm_start, variant, attempts)
 
 
 def _find_columns(by_env: Mapping[str, Columns], env: str) -> Columns:

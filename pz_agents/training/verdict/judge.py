@@ -231,6 +231,11 @@ class Judge:
                 turn for episode in after.episodes for turn in episode.steps
             ),
         }
+        if any(episode.by_attempt for episode in after.episodes):
+            values["attempts"] = {
+                env: [episode.by_attempt if is_scored(episode) else None for episode in episodes]
+                for env, episodes in _group_by_env(after.episodes).items()
+            }
         if self._is_cut:
             values["played"] = self._playing
         settings = self._settings.resolved()
@@ -441,7 +446,8 @@ class Judge:
         for by_game in (False, True):
             if len(cut := _list_cut(played, by_game=by_game)) >= _MANY_CUT * len(played) > 0:
                 turns = max(len(episode.steps) for episode in cut)
-                limit = f"The turn limit (`max_turns={turns}`)"
+                attempts = len((cut[0].by_attempt or {}).get("success", [0]))
+                limit = f"The turn limit (`max_turns={turns // attempts}`)"
                 if by_game:
                     limit = f"The game's own limit (at turn {turns} or earlier)"
                 yield f"{limit} cut {len(cut):,} of the trained player's {len(played):,} episodes."

@@ -226,7 +226,8 @@ def test_long_questions_are_found_outside_the_first_step_too(quiz, tmp_path):
     [
         ({"agent": "program:python absent.py"}, "No file absent.py"),
         ({"agent": "program:python", "agent_kwargs": {"max_cals": 3}}, "max_cals"),
-        ({"agent": "reflexion", "agent_kwargs": {"trails": 3}}, "trails"),
+        ({"agent": "best-of-n", "agent_kwargs": {"trails": 3}}, "trails"),
+        ({"agent": "reflexion"}, "env_kwargs.attempts=3"),
         ({"reward_model": "./absent"}, "No model `./absent`"),
         ({"algorithm": "distill", "options": {"teacher_model": "./absent"}}, "absent"),
         ({"eval_metrics": "./absent.py:count"}, "absent.py"),

@@ -138,7 +138,8 @@ def test_every_call_of_an_agent_is_sampled_as_the_run_says_and_stored(planner):
 
 @pytest.mark.parametrize(("agent", "calls"), [("best-of-n", 4), ("react", 1), ("reflexion", None)])
 def test_prompted_agents_are_recorded(agent, calls):
-    for episode in play(game(agent=agent, groups_per_step=1, max_turns=1)):
+    retries = {"env_kwargs": {"attempts": 2}} if agent == "reflexion" else {}
+    for episode in play(game(agent=agent, groups_per_step=1, max_turns=1, **retries)):
         assert episode.error is None
         samples = [sample for step in episode.steps for sample in step.samples]
         assert len(samples) == episode.replies == (calls or episode.replies) > 0

@@ -204,7 +204,7 @@ def test_every_prompted_agent_counts_what_the_server_counts(agent: str) -> None:
         (played,) = run_episodes(
             load_agent(agent, model=model),
             [EpisodeSpec("0", "pz/NumberLine-v0", 0)],
-            make_env=make_env,
+            make_env=lambda name: make_env(name, attempts=2),
             limits=Limits(turns=2),
             seed=0,
         )

@@ -26,6 +26,7 @@ from pz_agents.prompting.reflexion import Reflexion
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import Agent, Episode, Trajectory, Turn, check_agent, load_agent
 from pz_envs import make_env
+from pz_envs.attempts import Attempts
 from pz_envs.catalog import find, missing
 from pz_envs.errors import ConfigError
 from pz_envs.replies import parse_reply
@@ -396,11 +397,13 @@ class Guess(TextEnv):
         )
 
 
-def reflexion(model: ScriptedModel, episodes: int = 1, **options: int) -> list[Trajectory]:
+def reflexion(
+    model: ScriptedModel, episodes: int = 1, attempts: int = 3, **options: int
+) -> list[Trajectory]:
     played = run_episodes(
         Reflexion(model, **options),
         [EpisodeSpec(str(number), "pz/Guess-v0", number, attempt=0) for number in range(episodes)],
-        make_env=lambda name: Guess(),
+        make_env=lambda name: Attempts(Guess(), attempts, 5),
         limits=Limits(turns=5),
         seed=0,
         concurrency=2,
@@ -422,10 +425,8 @@ def test_a_lesson_is_read_in_the_next_attempt_and_success_ends_the_episode() -> 
     assert [step.action for step in trajectory.steps] == ["<action>red</action>"] * 2 + [
         "<action>blue</action>"
     ]
-    first, second = (step.notes for step in trajectory.steps if step.notes)
-    assert (first["attempt"], first["attempt_score"], first["attempt_success"]) == (0, 0.0, False)
-    assert (second["attempt"], second["attempt_success"]) == (1, True)
-    assert second["reflection"] == "Red was wrong; say blue."
+    assert trajectory.by_attempt["success"] == [0, 1, 1, 1]
+    assert trajectory.steps[2].notes["reflection"] == "Red was wrong; say blue."
     asked = model.prompt(2)
     assert [role for role, _ in asked] == ["system", "user"]
     assert asked[1][1] == (
@@ -455,8 +456,8 @@ def test_attempts_end_and_the_newest_lessons_stay() -> None:
     (trajectory,) = reflexion(model, attempts=5, memory=2)
     assert not trajectory.success
     assert len(trajectory.steps) == 10
-    attempts = [step.notes for step in trajectory.steps if "attempt" in step.notes]
-    assert [notes["attempt"] for notes in attempts] == [0, 1, 2, 3, 4]
+    reflecting = [n for n, step in enumerate(trajectory.steps) if "reflection" in step.notes]
+    assert reflecting == [2, 4, 6, 8]
     system = model.prompt(-1)[0][1]
     assert "lesson 2\n\nlesson 3" in system
     assert "lesson 1" not in system
@@ -481,7 +482,7 @@ def test_the_first_attempt_is_the_episode_that_zeroshot_plays() -> None:
         assert [step.action for step in own] == [step.action for step in zero.steps]
         for mine, theirs in zip(own, zero.steps, strict=True):
             assert np.array_equal(mine.sample.prompt_ids, theirs.sample.prompt_ids)
-        assert own[0].notes["attempt_score"] == zero.score_norm
+        assert tried.by_attempt["score_norm"][0] == zero.score_norm
         assert tried.steps[len(zero.steps)].action != own[0].action  # another stream
 
 
@@ -491,9 +492,9 @@ def test_an_attempt_that_breaks_fails_the_episode() -> None:
             raise RuntimeError("boiler")
 
     (trajectory,) = run_episodes(
-        Reflexion(ScriptedModel(mind), attempts=3),
+        Reflexion(ScriptedModel(mind)),
         [EpisodeSpec("0", "pz/Guess-v0", 0)],
-        make_env=lambda name: Breaking(),
+        make_env=lambda name: Attempts(Breaking(), 3, 5),
         limits=Limits(),
         seed=0,
     )
@@ -504,7 +505,6 @@ def test_an_attempt_that_breaks_fails_the_episode() -> None:
 @pytest.mark.parametrize(
     ("agent", "options"),
     [
-        (Reflexion, {"attempts": 0}),
         (Reflexion, {"memory": 0}),
         (FewShot, {"examples": 0}),
         (FewShot, {"turns": 0}),

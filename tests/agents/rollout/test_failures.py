@@ -23,6 +23,7 @@ from pz_agents.rollout.request_log import EpisodeLog, find_flaw, list_findings, 
 from pz_agents.rollout.store import decode, encode
 from pz_agents.sdk import load_agent
 from pz_bench import store
+from pz_envs.attempts import Attempts
 from pz_envs.errors import InfraError
 from tests.support.passwords import Halls
 from tests.support.strict_server import Refused, StrictServer, error
@@ -121,7 +122,9 @@ def test_the_records_of_an_episode_add_up_to_its_bill(name):
     with StrictServer(usage={"prompt_tokens": 100, "completion_tokens": 7}) as server:
         model = load_model(server.spec)
         model.meter = Priced()
-        (episode,) = play(load_agent(name, model=model), turns=2)
+        (episode,) = play(
+            load_agent(name, model=model), make=lambda: Attempts(Halls(), 2, 2), turns=2
+        )
     records = requests_of(episode)
     assert sum(record["read_tokens"] for record in records) == 100 * len(server.seen)
     assert sum(record["usd"] for record in records) == pytest.approx(1.7 * len(server.seen))
@@ -150,7 +153,8 @@ def test_a_reflection_without_a_reply_fails_its_episode_alone():
 
     word = Halls().reset(seed=1)[1]["task_id"]
     with StrictServer(refuse) as server:
-        played = play(load_agent("reflexion", model=load_model(f"{server.spec}?retries=0")), 2)
+        agent = load_agent("reflexion", model=load_model(f"{server.spec}?retries=0"))
+        played = play(agent, 2, make=lambda: Attempts(Halls(), 3, 1))
     assert [episode.failure for episode in played] == ["", "no_reply"]
 
 

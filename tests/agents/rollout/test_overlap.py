@@ -7,6 +7,7 @@ import sqlite3
 import threading
 import time
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -35,10 +36,11 @@ NO_SERVER = "openai:m@http://127.0.0.1:9/v1?context=4096"
 LINE = "pz/NumberLine-v0"
 
 
-def play(agent, episodes=4, turns=3, concurrency=None):
+def play(agent, episodes=4, turns=3, concurrency=None, attempts=1):
     specs = [EpisodeSpec(str(number), LINE, number) for number in range(episodes)]
     options = {"limits": Limits(turns=turns), "seed": 0, "concurrency": concurrency}
-    played = sorted(run_episodes(agent, specs, make_env=make_env, **options), key=lambda e: e.key)
+    make = partial(make_env, attempts=attempts)
+    played = sorted(run_episodes(agent, specs, make_env=make, **options), key=lambda e: e.key)
     assert [episode.error for episode in played] == [None] * episodes
     return played
 
@@ -122,7 +124,7 @@ def test_slow_reply_delays_no_retry(concurrency):
     hold = FirstCallWaits()
     with CrowdedServer(hold=hold) as server:
         agent = load_agent("reflexion", model=load_model(f"{server.spec}?context=4096"))
-        played = play(agent, turns=1, concurrency=concurrency)
+        played = play(agent, turns=1, concurrency=concurrency, attempts=3)
     assert hold.was_overtaken
     assert [len(episode.steps) for episode in played] == [3] * 4
 
