@@ -117,6 +117,7 @@ nav:
       - PriorZero on your own game: guides/priorzero.md
       - The planner: algorithms/planner.md
       - RL for language models: algorithms/language-models.md
+      - Learning from attempts: algorithms/attempts.md
       - Your own data and reward: guides/own-data.md
       - Your own algorithm: guides/own-algorithm.md
       - Go-Explore and directed exploration: algorithms/go-explore.md

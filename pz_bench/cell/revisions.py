@@ -30,7 +30,7 @@ FILES = "files"
 REVISIONS: Mapping[str, dict[str, int]] = {
     GAME: {},  # by family
     GRADING: {FILES: 2},  # by family, for corrections that `pz-bench regrade` can apply
-    AGENT: {},  # by the name of the agent, or of the method whose policy plays
+    AGENT: {"reflexion": 2},  # by the name of the agent, or of the method whose policy plays
     ALGORITHM: {},  # by the name of the training algorithm
 }
 

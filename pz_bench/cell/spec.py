@@ -23,6 +23,7 @@ from pz_agents.sdk.loading import BUILT_IN, agent_names, is_run, needs_model
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_envs._editions import edition_of
+from pz_envs.catalog import split_attempts
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
 
@@ -43,7 +44,7 @@ class CellSettings(Settings):
     """Evaluation episodes, or `all`: each task of a finite set once."""
 
     max_turns: int = pydantic.Field(default=100, ge=1)
-    """Turns an episode may take; in a matrix the environment's own, if it is not set."""
+    """Turns of an episode, or of each of its attempts; in a matrix the game's own if not set."""
 
     max_tokens: int = pydantic.Field(default=100_000, ge=1)
     """Tokens a model may sample in an episode."""
@@ -191,6 +192,16 @@ class Spec(CellSettings):
     def read_protocol(self) -> Protocol | None:
         """Return the cell's protocol, if it has one; raises ConfigError for a wrong key."""
         return parse_settings(Protocol, self.protocol, "protocol") if self.protocol else None
+
+    @property
+    def _attempts(self) -> int:
+        """The most attempts in one of its episodes."""
+        return split_attempts(self.env, self.env_kwargs)[0]
+
+    @property
+    def _most_turns(self) -> int:
+        """The most turns of an episode with all its attempts, and of its control without memory."""
+        return self.max_turns * (2 * self._attempts - 1)
 
     @property
     def _trains_with_prompt(self) -> bool:

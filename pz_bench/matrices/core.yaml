@@ -21,7 +21,11 @@ rows:
     algorithms: [random, expert, zeroshot]
     models: [tiny, smollm2]
   - environments: [pz/Countdown-v0, pz/Sokoban-v0, pz/Points24-v0, pz/Math-v0]
-    algorithms: [few-shot, react, reflexion, best-of-n, self-consistency]
+    algorithms: [few-shot, react, best-of-n, self-consistency]
+    models: [tiny]
+  - environments: [pz/Countdown-v0, pz/Sokoban-v0, pz/Points24-v0, pz/Math-v0]
+    env_kwargs: {attempts: 3}
+    algorithms: [reflexion]
     models: [tiny]
 adjust:
   - {env: pz/WebShop-v0, env_kwargs: {source: builtin}}

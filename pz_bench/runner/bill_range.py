@@ -16,7 +16,6 @@ from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.models.openai import estimate_context, parse_spec
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.protocol import ChatModel, Completion, GenerateRequest
-from pz_agents.prompting.reflexion import Reflexion
 from pz_agents.rollout.probe import Move
 from pz_agents.sdk.loading import load_agent
 from pz_agents.types import shared_length
@@ -36,7 +35,7 @@ _REFLECTION_TOKENS = 256
 FURTHER_TOKENS = 100
 """Further tokens of thought in each reply, whose price a plan states beside its range."""
 
-PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion")
+PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react")
 """The agents whose prompts pz writes from a template."""
 
 _LOW_MARGIN = 0.75
@@ -105,11 +104,14 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     shortest, longest = min(turns for turns, _ in lengths), game.find_longest(spec.max_turns)
     low = min(play(moves, turns, "") for turns, moves in lengths if turns == shortest)
 
+    attempts = spec._attempts
     count = min(spec.episodes, max(MOST_TURNS // longest, 1))
 
     def play_to_limit(episodes: Sequence[Sequence[Move]], thought_tokens: int) -> Spending:
         thought = f"<think>{'word' * thought_tokens}</think>"
-        total = sum_spending(play(moves, longest, thought) for moves in episodes[:count])
+        # Each further attempt makes the episode longer, and adds one of its control.
+        limits = [attempts * longest] + [longest] * (attempts - 1)
+        total = sum_spending(play(moves, n, thought) for moves in episodes[:count] for n in limits)
         return _scale(total, spec.episodes / len(episodes[:count]))._replace(cached_tokens=0)
 
     scripts = list(filter(None, (game.by_expert, game.by_chance, game.by_looking)))
@@ -118,13 +120,11 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     wordy = play_to_limit(scripts[bills.index(high)], _THOUGHT_TOKENS + FURTHER_TOKENS)
     reread = max(wordy.prompt_tokens - high.prompt_tokens, 0)
     further = Spending(reread, FURTHER_TOKENS * high.requests)
-    if isinstance(agent, Reflexion):
+    if spec.algorithm == "reflexion":
         # A reflection reads the whole attempt, which has up to twice the tokens of a mean prompt.
         read = 2 * high.prompt_tokens // high.requests
-        reflection = Spending(read, min(agent._reflection_tokens, _REFLECTION_TOKENS), requests=1)
-        reflections = _scale(reflection, spec.episodes * (agent._attempts - 1))
-        high = sum_spending([_scale(high, agent._attempts), reflections])
-        further = _scale(further, agent._attempts)
+        reflection = Spending(read, _REFLECTION_TOKENS, requests=1)
+        high = sum_spending([high, _scale(reflection, spec.episodes * (attempts - 1))])
     low, high = _scale(low, spec.episodes * _LOW_MARGIN), _scale(high, _HIGH_MARGIN)
     return BillRange(low=low, high=high, shortest=shortest, longest=longest, further=further)
 

@@ -78,7 +78,7 @@ def estimate(
     reads, writes = _evaluated(spec, settings, prompts)
     billed = 0.0
     if sizes and sizes.are_whole:
-        turns = max(1.0, USED_TURNS * spec.max_turns)
+        turns = max(1.0, USED_TURNS * spec._most_turns)
         billed = spec.episodes * turns * sizes.mean(turns)
         if spec.model is None:
             reads, writes = billed, spec.episodes * turns * _prior_reply_tokens(settings)
@@ -136,7 +136,7 @@ def _evaluated(spec: CellSpec, settings: Any, prompts: PromptTokens | None) -> t
     if settings is None and (template := TEMPLATES.get(str(spec.agent_kwargs.get("template")))):
         longest = template.max_new_tokens or longest
     reply = float(spec.agent_kwargs.get("max_new_tokens", longest))
-    return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply, prompts)
+    return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec._most_turns), reply, prompts)
 
 
 def _prior_reply_tokens(settings: Any) -> float:
@@ -163,7 +163,7 @@ def _observation_tokens(model: str | None) -> int:
 def _collected_turns(settings: Any) -> float:
     """Return the turns that a trainer of ``TRAINERS`` plays in its whole training."""
     turns = getattr(settings, "turns_per_step", None)
-    turns = turns or settings.episodes_per_step * max(1.0, USED_TURNS * settings.max_turns)
+    turns = turns or settings.episodes_per_step * max(1.0, USED_TURNS * settings.episode_turns)
     is_limit = has_open_length(settings) and settings.stop_early
     return float(turns * (min(settings.steps, _USUAL_STEPS) if is_limit else settings.steps))
 
@@ -181,8 +181,8 @@ def estimate_prior_usd(
         return 0.0
     if (price := price_of(language.model, prices)) is None:
         return 0.0
-    used = max(1.0, USED_TURNS * settings.max_turns)
-    turns = spec.episodes * max(1.0, USED_TURNS * spec.max_turns)
+    used = max(1.0, USED_TURNS * settings.episode_turns)
+    turns = spec.episodes * max(1.0, USED_TURNS * spec._most_turns)
     if spec.trains:  # an evaluation plays with the search, and with the prior alone
         evaluations = math.ceil(settings.steps / (settings.eval_every or settings.save_every))
         episodes = spec.episodes if settings.eval_episodes == "all" else settings.eval_episodes
@@ -203,7 +203,7 @@ def estimate_learning_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
     settings: Any = training_settings(spec) if spec.algorithm == LEARN else None
     if settings is None or (price := price_of(settings.model, prices)) is None:
         return 0.0
-    turns = max(1.0, USED_TURNS * min(settings.max_turns, spec.max_turns))
+    turns = max(1.0, USED_TURNS * min(settings.episode_turns, spec._most_turns))
     episodes = spec.episodes + spec.trains * settings.steps * settings.episodes_per_step
     reads, writes = _play(settings.model, episodes, turns, EVALUATED_REPLY, None)
     return price.usd(Spending(round((reads + writes) * (turns + 1) / 2), round(writes)))

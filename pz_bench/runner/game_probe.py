@@ -168,7 +168,8 @@ class _NoRequests(Meter):
 
 @contextlib.contextmanager
 def _open_game(env_id: str, env_kwargs: str) -> Iterator[TextEnv]:
-    kwargs = {"admissible_commands": True, **(json.loads(env_kwargs) or {})}
+    _, own = catalog.split_attempts(env_id, json.loads(env_kwargs) or {})
+    kwargs = {"admissible_commands": True, **own}
     with (
         warnings.catch_warnings(action="ignore"),  # they come when it is played
         pass_on_meter(_NoRequests, None),

@@ -65,7 +65,7 @@ class Cost(NamedTuple):
 
 def expected(spec: CellSpec, guess: Estimate, price: Price | None) -> Cost:
     """Return a cell's estimate, without time; a priced model reads its whole context each turn."""
-    turns = max(1.0, USED_TURNS * spec.max_turns)
+    turns = max(1.0, USED_TURNS * spec._most_turns)
     reads, writes = guess.prompt_tokens, guess.sampled_tokens
     if estimate_tokens(spec):  # each prompt is counted whole already
         turns = spec.max_turns

@@ -56,6 +56,7 @@ class EpisodeRecord:
     ``error_notes`` hold the requests of the turn in which it failed, and ``failure`` says whose
     fault that was (``rollout/failures.py``). ``flaws`` are its requests' (``rollout/doubts.py``).
     ``imagined_steps`` sums the world model's steps in its moves' notes; None if no note has them.
+    ``by_attempt`` is the trajectory's.
     A new field needs a default, for lines that were written without it.
     """
 
@@ -87,6 +88,7 @@ class EpisodeRecord:
     failure: Failure = ""
     flaws: Mapping[str, int] = field(default_factory=dict, hash=False)
     imagined_steps: int | None = None
+    by_attempt: Mapping[str, Sequence[float]] | None = field(default=None, hash=False)
 
 
 _FIELDS = tuple(item.name for item in fields(EpisodeRecord))
@@ -235,7 +237,7 @@ def _step_of(score: float) -> dict[str, float]:
 def to_line(episode: EpisodeRecord) -> str:
     """Return the record as one line of JSON, newline included."""
     values = {item.name: getattr(episode, item.name) for item in fields(episode)}
-    for name in ("scores_only", "error_notes", "failure", "flaws"):
+    for name in ("scores_only", "error_notes", "failure", "flaws", "by_attempt"):
         if not values[name]:
             del values[name]
     if episode.imagined_steps is None:

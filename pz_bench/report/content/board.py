@@ -69,6 +69,7 @@ class Environment:
     label: str = ""
     display_name: str = ""
     subset_of: str = ""
+    is_attempt: bool = False
     shows_deviation: bool = False
 
     @property

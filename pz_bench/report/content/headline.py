@@ -165,7 +165,7 @@ def list_column_notes(board: Leaderboard, part: Part) -> list[str]:
     sizes = [
         f"{column.heading} {number_range([score.tasks for _, score in alone.results(column)])}"
         for column in part.subsets
-        if column.metric == board.column(column.subset_of).metric
+        if column.metric == board.column(column.subset_of).metric and not column.is_attempt
     ]
     if sizes:
         notes.append(f"Subsets of the same episodes, with their tasks: {', '.join(sizes)}.")

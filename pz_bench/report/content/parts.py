@@ -19,9 +19,14 @@ from pz_bench.report.content.board import (
 )
 from pz_bench.report.content.means import Listed
 from pz_bench.report.content.names import cells_by_row, find_rows
-from pz_bench.report.content.subsets import add_subsets
+from pz_bench.report.content.subsets import add_subsets, count_attempts
 from pz_bench.scores import rounded
 from pz_envs.errors import did_you_mean
+
+_ON_ATTEMPTS = (
+    "Within N: the score after at most N attempts. No memory, N: the same agent, when each of N "
+    "attempts is an episode of its own. The game's column has all attempts."
+)
 
 
 def add_layout(
@@ -31,8 +36,12 @@ def add_layout(
     published: Sequence[PublishedRow],
 ) -> Leaderboard:
     """Return the leaderboard with its parts and quoted figures, and warnings of unknown names."""
+    if not tables and any(count_attempts(column, lines) > 1 for column in board.environments):
+        columns = tuple(column.name for column in board.environments)
+        tables = [TableLayout(title="Scores by attempt", columns=columns, note=_ON_ATTEMPTS)]
     ranked = [(table, _rank_part(board, lines, table)) for table in tables]
     parts = tuple(part for _, part in ranked if part)
+    board = replace(board, parts=parts)
     subsets = {column.name: column for part in parts for column in part.subsets}
     quoted = (
         _quote(column, row, heading)
@@ -49,7 +58,7 @@ def add_layout(
         if part and all(column.label != subset.heading for column in part.subsets)
     ]
     unknown = (Remark(text, ()) for text in texts)
-    return replace(board, parts=parts, quoted=tuple(quoted), warnings=(*unknown, *board.warnings))
+    return replace(board, quoted=tuple(quoted), warnings=(*unknown, *board.warnings))
 
 
 def add_display_names(
@@ -104,6 +113,7 @@ def _list_unknown(
         return
     named = [("tables", name) for table in tables for name in (*table.columns, *table.column_notes)]
     subsets = {subset.heading for table in tables for subset in table.subsets}
+    subsets |= {column.label for part in board.parts for column in part.subsets}
     named += [("published", n) for row in published for n in row.scores if n not in subsets]
     for key, name in dict.fromkeys(named):
         if key == "tables" and ("*" in name or _find_columns(board.columns, name)):

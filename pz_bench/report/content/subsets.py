@@ -1,20 +1,25 @@
 """Columns that have a part of another column's tasks, or show another metric of them.
 
-They are scored from the same episodes, so nothing is played for them. They are in no rank or mean.
+A game with several attempts also gets a column for each of the earlier ones, and for its control.
+All are scored from the same episodes, so nothing is played for them. They are in no rank or mean.
 """
 
 from __future__ import annotations
 
 import fnmatch
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
+from pz_agents.rollout.attempts import NO_MEMORY
 from pz_bench import scores
 from pz_bench.layout import Subset
 from pz_bench.report.content.board import Environment, Line, Part, Row
 from pz_bench.scores import Score
-from pz_bench.store import CellResult
+from pz_bench.store import CellResult, EpisodeRecord
 from pz_envs import catalog
+
+_View = Callable[[EpisodeRecord], EpisodeRecord | None]
 
 
 def add_subsets(
@@ -27,7 +32,10 @@ def add_subsets(
     """Return a table with these subsets of each column, as far as any of their tasks was played."""
     subsets, subset_scores = [], []
     for column in columns:
-        for layout in layouts:
+        views: list[tuple[Subset, _View]] = [
+            (layout, partial(_keep_task, layout.tasks)) for layout in layouts
+        ]
+        for layout, view in (*_list_attempt_views(column, lines), *views):
             heading = layout.heading
             subset = replace(
                 column,
@@ -36,6 +44,7 @@ def add_subsets(
                 label=heading,
                 display_name="",
                 subset_of=column.name,
+                is_attempt=layout not in layouts,
             )
             if layout.metric is not None:
                 subset = replace(subset, metric=layout.metric, returns=None)
@@ -43,18 +52,48 @@ def add_subsets(
                 (row.label, _score(cells, subset, whole))
                 for row in rows
                 if (whole := row.score(column.name))
-                if (cells := _select_episodes(lines[row.label][column.name], layout.tasks))
+                if (cells := _select_episodes(lines[row.label][column.name], view))
             ]
             subsets += [subset] if scored else []
             subset_scores += scored
     return replace(part, subsets=tuple(subsets), subset_scores=tuple(subset_scores))
 
 
-def _select_episodes(cells: Sequence[CellResult], glob: str) -> list[CellResult]:
-    """Return the cells with only the episodes of these tasks; none that has no such episode."""
+def count_attempts(column: Environment, lines: Mapping[str, Line]) -> int:
+    """Return how many attempts the episodes of a column have."""
+    cells = (cell for line in lines.values() for cell in line.get(column.name, ()))
+    recorded = (e.by_attempt for cell in cells for e in cell.episodes[:1] if e.by_attempt)
+    return max((len(by_attempt["success"]) for by_attempt in recorded), default=1)
+
+
+def _list_attempt_views(
+    column: Environment, lines: Mapping[str, Line]
+) -> Iterator[tuple[Subset, _View]]:
+    attempts = count_attempts(column, lines)
+    for number in range(1, attempts):
+        yield Subset(heading=f"Within {number}"), partial(_stop_after, number, "")
+    for number in range(2, attempts + 1):
+        yield Subset(heading=f"No memory, {number}"), partial(_stop_after, number, NO_MEMORY)
+
+
+def _stop_after(attempts: int, suffix: str, episode: EpisodeRecord) -> EpisodeRecord | None:
+    """Return an episode with the results that it, or its control, had after so many attempts."""
+    figures = episode.by_attempt or {}
+    if f"success{suffix}" not in figures:
+        return episode if episode.status == "failed" else None
+    won, share = (figures[name + suffix][attempts - 1] for name in ("success", "score_norm"))
+    return replace(episode, success=bool(won), score_norm=share, score=share * episode.max_score)
+
+
+def _keep_task(glob: str, episode: EpisodeRecord) -> EpisodeRecord | None:
+    return episode if fnmatch.fnmatchcase(episode.task_id, glob) else None
+
+
+def _select_episodes(cells: Sequence[CellResult], view: _View) -> list[CellResult]:
+    """Return the cells with their episodes as ``view`` shows them; none that is left empty."""
     selected = []
     for cell in cells:
-        if episodes := tuple(e for e in cell.episodes if fnmatch.fnmatchcase(e.task_id, glob)):
+        if episodes := tuple(filter(None, map(view, cell.episodes))):
             spec = cell.spec.model_copy(update={"episodes": len(episodes)})
             selected.append(replace(cell, spec=spec, episodes=episodes))
     return selected
