@@ -127,19 +127,19 @@ def text_states(
         input_ids: [B, L], padded on the right.
         arithmetic: of the pass.
     """
-    return read_trie(network, *_merge_texts(where, input_ids), arithmetic)
+    return read_trie(network, *merge_texts(where, input_ids), arithmetic)
 
 
 def body_states(network: Any, where: Tensor, input_ids: Tensor) -> Tensor:
     """Return ``text_states`` [N, H] of a network with any head, whose body ``reads_tries``."""
-    trie, wanted = _merge_texts(where, input_ids)
+    trie, wanted = merge_texts(where, input_ids)
     layers = TrieLayers(network, trie, input_ids.device)
     with layers.replace():
         nodes = torch.from_numpy(wanted).to(input_ids.device)
         return states_at(network, (0, nodes), **layers.inputs)
 
 
-def _merge_texts(where: Tensor, input_ids: Tensor) -> tuple[Trie, Integers]:
+def merge_texts(where: Tensor, input_ids: Tensor) -> tuple[Trie, Integers]:
     """Return the trie of the texts, and its nodes [N] at ``where``."""
     columns = [np.flatnonzero(row) for row in where.cpu().numpy()]
     texts = zip(input_ids.cpu().numpy(), columns, strict=True)

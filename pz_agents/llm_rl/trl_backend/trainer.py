@@ -54,6 +54,11 @@ class TrlTrainer(LanguageModelTrainer):
         """Start no workers and no engines: the ranks are both."""
         return {}
 
+    def learn(self, step: int) -> dict[str, float]:
+        """Learn from the step's episodes, in the memory that the sampler had."""
+        self.policy.clear_caches()
+        return super().learn(step)
+
     def _load_models(self, stack: contextlib.ExitStack, loop: Any) -> None:
         settings = self.settings
         self.critic = self.team = None

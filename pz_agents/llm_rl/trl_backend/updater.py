@@ -1,4 +1,4 @@
-"""The policy's updater on TRL's models: their forward pass, accelerate's ranks, torch's files.
+"""The policy's updater on TRL's models: their layers and head, accelerate's ranks, torch's files.
 
 ``PolicyUpdater`` still cuts the rows into micro-batches, computes the loss, and skips an update
 that is not finite. Every rank has all rows and makes equally many passes.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,26 +25,32 @@ from torch.distributed.checkpoint.state_dict import (
 from torch.distributed.checkpoint.state_dict_loader import load
 from torch.distributed.checkpoint.state_dict_saver import save
 from torch.distributed.fsdp import FSDPModule
-from torch.nn.functional import pad
 from torch.nn.parallel import DistributedDataParallel
 
 from pz_agents.algorithms import ALGORITHMS
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.algorithms.targets import TaughtRow
 from pz_agents.errors import ModelError
+from pz_agents.learner.batching import Indices
 from pz_agents.learner.logits import pick_in_chunks
-from pz_agents.learner.policy import MicroBatch, PolicyUpdater, StepRows, at_mask
+from pz_agents.learner.policy import MicroBatch, PolicyUpdater, at_mask
 from pz_agents.learner.sharding import Shards
+from pz_agents.learner.shared_prefixes import trie_batches
 from pz_agents.learner.state import trained_weights
 from pz_agents.learner.uniform_kl import UniformDivergences
 from pz_agents.models._cpu import rounding_gap
-from pz_agents.models.weights.adapters import without_adapter
+from pz_agents.models._trie_scores import merge_texts
+from pz_agents.models.network.architecture import split_at_switch
+from pz_agents.models.network.trie_layers import TrieLayers, reads_tries
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 
 MOST_EXACT_KL, MOST_ROUNDED_KL = 1e-4, 0.05
 """Nats a token between sampler and learner, in float32 and in 16 bits. With the same weights they
 are about 1e-10 and 0.001 apart."""
+
+CPU_STATES = 2**23
+"""Most tokens x width x layers of a trie on a CPU: 0.6 GB of activations. Tuned on SmolLM2-135M."""
 
 
 class RunUpdater(PolicyUpdater):
@@ -111,40 +118,46 @@ class TrlUpdater(RunUpdater):
         super().__init__(
             network, settings, reference=network if trainer.beta else None, shards=shards
         )
-        # TRL's forward pass reads padded rows; only `choose=whole` goes past it, as a trie.
-        self._packs, self._networks = False, ()
-        self._shares_prefixes &= settings.choose == "whole"
+        # One process on a CPU reads tries, as `choose=whole` does anywhere. Other rows are padded.
+        has_own_kernels = "model_init_kwargs" in settings.trl  # a trie would replace its attention
+        self._packs = self._packs and not has_own_kernels and reads_tries(network)
+        self._networks = ()
+        self._shares_prefixes &= self._packs or settings.choose == "whole"
         trainer.create_optimizer()
         self._wrapped, optimizer = accelerator.prepare(trainer.model, trainer.optimizer)
         self.optimizer = optimizer.optimizer
         self._wrapped.eval()
         if trainer.ref_model is not None:
-            trainer.ref_model.eval()
+            self.reference = trainer.ref_model.eval()
 
     def _add_adapter(self, rank: int | Mapping[str, Any], seed: int) -> None:
         """Add nothing: TRL has."""
 
-    def prepare(self, step: StepRows) -> StepRows:
-        """Return ``step``, ready for its first update."""
-        self._choose_head(step.rows)
-        return super().prepare(step)
+    def parts(self, rows: Sequence[TrainRow], indices: Indices) -> list[tuple[Indices, bool]]:
+        """Return this process's micro-batches; all ranks choose the same head, by all ``rows``."""
+        if any(isinstance(row, TaughtRow) for row in rows):
+            raise ConfigError("`backend=trl` cannot learn from a teacher's rows; set backend=pz")
+        self._is_restricted = any(len(row.allowed) or row.token_masks for row in rows)
+        return super().parts(rows, indices)
+
+    def make_microbatches(self, rows: Sequence[TrainRow]) -> list[Indices]:
+        """Return which rows make a micro-batch; a trie on a CPU stays within ``CPU_STATES``."""
+        if not self._packs:
+            return super().make_microbatches(rows)
+        config = self.module.config
+        budget = min(self.budget, CPU_STATES // (config.hidden_size * config.num_hidden_layers))
+        lengths = [len(row.ids) for row in rows]
+        return split_at_switch(self.module, lengths, trie_batches(rows, budget))
 
     def per_token(
         self, rows: Sequence[TrainRow], measure: str = "measure"
     ) -> list[NDArray[np.float32]]:
         """Return [L] the method ``measure`` of each row; a rank leaves other ranks' rows empty."""
-        self._choose_head(rows)
         measured = super().per_token(rows, measure)
         for part in self._wrapped.modules():  # the head stays gathered until a backward pass
             if isinstance(part, FSDPModule):
                 part.reshard()
         return measured
-
-    def _choose_head(self, rows: Sequence[TrainRow]) -> None:
-        """Take plain logits if any row is restricted; all ranks must choose alike."""
-        if any(isinstance(row, TaughtRow) for row in rows):
-            raise ConfigError("`backend=trl` cannot learn from a teacher's rows; set backend=pz")
-        self._is_restricted = any(len(row.allowed) or row.token_masks for row in rows)
 
     def _pass(self, *, is_last: bool) -> contextlib.AbstractContextManager[Any]:
         # Not for FSDP2, which would keep whole gradients meanwhile.
@@ -163,22 +176,31 @@ class TrlUpdater(RunUpdater):
         """Return log-probs [B, L] and entropies [N] by the trainer's policy, or by ``module``."""
         if any(row.choices for row in batch.rows):
             return super()._log_probs(batch, module, is_trained=is_trained)
-        model = module or (self._wrapped if is_trained else self._trainer.model)
-        ids, mask = batch.ids, batch.mask
-        with self._arithmetic.products(self.device):
+        model = network = module or self.module
+        if network is self.module:
+            model = self._wrapped if is_trained else self._trainer.model
+        mask, ids, inputs = batch.mask, batch.ids[batch.mask], {"input_ids": batch.ids}
+        rows, columns = batch.predicting.nonzero(as_tuple=True)
+        with self._arithmetic.products(self.device), contextlib.ExitStack() as stack:
+            if self._packs and len(ids):
+                trie, nodes = merge_texts(batch.predicting, batch.ids)
+                layers = TrieLayers(network, trie, self.device)
+                stack.enter_context(layers.replace())
+                inputs, rows, columns = layers.inputs, 0 * rows, torch.from_numpy(nodes)
             if not self._is_restricted:
-                labels = ids.masked_fill(~mask, -100)
-                output = model(input_ids=ids, labels=labels, fused_lm_head=True)
+                hook = partial(_keep_states, rows, columns)
+                stack.enter_context(network.base_model.register_forward_hook(hook))
+                output = model(**inputs, shift_labels=ids[None], fused_lm_head=True)
                 entropies = output.log_probs if output.entropy is None else output.entropy
-                return pad(output.log_probs, (1, 0)), entropies[mask[:, 1:]], None
-            columns = batch.predicting.any(0).nonzero()[:, 0]
-            logits = model(input_ids=ids, logits_to_keep=columns, use_cache=False).logits
-        head, logits = torch.nn.Identity(), logits[batch.predicting[:, columns]]
+                return at_mask(output.log_probs[0], mask), entropies[0], None
+            kept, columns = columns.unique(return_inverse=True)
+            logits = model(**inputs, logits_to_keep=kept, use_cache=False).logits[rows, columns]
+        head = torch.nn.Identity()
         log_probs, entropies = pick_in_chunks(
             self.module,
             head,
             logits,
-            ids[mask],
+            ids,
             self.settings.temperature,
             is_trained and self._entropy_gradient,
             batch.allowed,
@@ -189,13 +211,6 @@ class TrlUpdater(RunUpdater):
         divergences = UniformDivergences(batch.rows, mask, self.settings.temperature)
         divergences.add_tokens(self.module, head, logits, mask.nonzero().cpu().numpy())
         return at_mask(log_probs, mask), entropies, divergences.values
-
-    @torch.no_grad()
-    def _reference_log_probs(self, batch: MicroBatch) -> Tensor:
-        if self._trainer.ref_model is not None:
-            return self._log_probs(batch, self._trainer.ref_model)[0]
-        with without_adapter(self.module):
-            return self._log_probs(batch)[0]
 
     def write_state(self, folder: Path) -> None:
         """Write this process's part of the trained weights and of the optimizer's state."""
@@ -241,6 +256,11 @@ class _Ranks(Shards):
 def whole_tensor(tensor: Any) -> Any:
     """Return a tensor that FSDP2 has sharded, gathered from all ranks; any other as it is."""
     return tensor.full_tensor() if hasattr(tensor, "full_tensor") else tensor
+
+
+def _keep_states(rows: Tensor, columns: Tensor, body: Any, inputs: Any, output: Any) -> None:
+    """Pass on only N last hidden states: without Triton, TRL's head scores all that it gets."""
+    output.last_hidden_state = output.last_hidden_state[rows, columns][None]
 
 
 @contextlib.contextmanager

@@ -19,6 +19,7 @@ from pz_agents.learner.ranks import Team
 from pz_agents.learner.state import trained_weights
 from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.trainer import update_policy
+from pz_agents.llm_rl.trl_backend import updater
 from pz_agents.llm_rl.trl_backend.models import TrlModels
 from pz_agents.llm_rl.trl_backend.trainer import RankPlayer
 from pz_agents.llm_rl.trl_backend.updater import RunUpdater
@@ -106,6 +107,29 @@ def test_one_process_has_pzs_gradient(case):
     before_steps(models.updater, lambda now: kept.update({n: g.clone() for n, g in now.items()}))
     player = Player(settings, models.policy)
     assert measure_distance(case, player, models.updater, lambda: kept) < 1e-4
+
+
+@pytest.mark.parametrize("is_padded", [False, True])
+def test_cpu_pass_scores_only_sampled_tokens_and_a_trie_is_small(monkeypatch, is_padded):
+    given = {"backend": "trl", "max_tokens_per_microbatch": 8192}
+    own = {"model_init_kwargs": {"attn_implementation": "eager"}} if is_padded else {}
+    settings = TrainSettings(**COMMON | MATH | given, trl=own)
+    models, passes = TrlModels(settings, settings.model), []
+    with contextlib.closing(Player(settings, models.policy)) as player:
+        rows = play_rows("grpo", player, models.updater, 1)
+    network = models.policy.network
+    states = network.config.hidden_size * network.config.num_hidden_layers
+    monkeypatch.setattr(updater, "CPU_STATES", 150 * states)
+
+    def count(module, args, kwargs, output):
+        passes.append((kwargs["input_ids"].numel(), output.log_probs.numel()))
+
+    network.register_forward_hook(count, with_kwargs=True)
+    update_policy(models.updater, 1, rows)
+    read, scored = np.array(passes).T
+    assert scored.sum() == sum(row.mask.sum() for row in rows)
+    assert (read.sum() >= sum(len(row.ids) for row in rows)) == is_padded
+    assert (read.max() > 150) == is_padded
 
 
 @pytest.mark.sweep_all_but(
