@@ -38,11 +38,12 @@ _MEDIA_FIELDS = ("images", "image", "audio", "audios", "videos", "video")
 _TEXT_FIELDS = ("content", "value", "text", "parts")
 _TEXT_PARTS = ("text", "input_text", "output_text")
 _MAX_LITERAL = 2**20
+_QUOTED = re.compile(r"""('(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?)(\s+(?=['"]))?""")
 _MESSAGES_TEXT = re.compile(r"""\s*\[\s*\{\s*["'](?:role|content|from|value)["']\s*:""")
 
 
 def parse_nested(value: Any, column: str) -> Any:
-    """Return a value that may be stored as text: as JSON, or as Python prints it (pandas does).
+    """Return a value that may be stored as text: as JSON, or as Python or NumPy print it.
 
     Raises:
         RowError: the text is neither.
@@ -55,10 +56,12 @@ def parse_nested(value: Any, column: str) -> Any:
         problem = f"`{column}`: {error}; got {excerpt(value)}"
     if len(value) > _MAX_LITERAL:
         raise RowError(problem)
+    # NumPy leaves out the commas, and Python would join the texts into one.
+    literal = _QUOTED.sub(lambda match: match[1] + "," * bool(match[2]), value.strip())
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # about unknown escapes
-            return parse_json(json.dumps(ast.literal_eval(value.strip())))
+            return parse_json(json.dumps(ast.literal_eval(literal)))
     except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
         raise RowError(problem) from None
 

@@ -162,10 +162,13 @@ def choose_parts(name: str, labels: list[str], split: Split) -> tuple[list[str],
 
 def _name_parts(labels: list[str]) -> dict[str, str]:
     """Return the split that each label names, by its outermost folder that names just one."""
+    # The stem of `qatrain` and `qatest` is taken off; `contest` has no such twin.
+    stems = re.findall(r"(?<![a-z])([a-z]+)train", text := " ".join(labels).lower())
+    twins = "|".join(stem for stem in set(stems) if re.search(f"{stem}(?:test|val|dev)", text))
+    joints = re.compile(rf"[-_ ](?=out)|(?<![a-z])(?:{twins})(?=train|test|val|dev)")
     steps = {
         label: [
-            set(re.findall("[a-z]+", re.sub(r"[-_ ](?=out)", "", step)))
-            for step in label.lower().split("/")
+            set(re.findall("[a-z]+", step)) for step in joints.sub("", label.lower()).split("/")
         ]
         for label in labels
     }

@@ -19,7 +19,14 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS
-from pz_envs._records.columns import QUESTION_COLUMNS, Columns, is_empty, normalize_name, read_text
+from pz_envs._records.columns import (
+    QUESTION_COLUMNS,
+    Columns,
+    is_empty,
+    list_names,
+    normalize_name,
+    read_text,
+)
 from pz_envs._records.messages import parse_nested
 from pz_envs._records.record import RowError, excerpt
 from pz_envs.mathqa._answers import final_answer
@@ -153,6 +160,28 @@ def peek_options(columns: Columns, output: str | None) -> Options | str | None:
     with contextlib.suppress(RowError):
         return read_options(Columns(columns.row), output) if columns.joins else None
     return None
+
+
+def refuse_unread_options(columns: Columns, gold_column: str, gold: str, question: str) -> None:
+    """Raise RowError if a row has no known options, but its answer points into other columns."""
+    names = [name for name in columns.row if re.fullmatch(r"answer_?\d", normalize_name(name))]
+    if len(names) < 2 or gold_column == "answer":
+        names = []
+    key = Columns(columns.row).first(LABEL_COLUMNS)[1]
+    has_key = gold_column == "answers" and re.fullmatch(r"[A-E]|\d", str(key))
+    if has_key or (re.fullmatch("[A-E]", gold) and not re.search(rf"\b{gold}\b", question)):
+        lists = {name: value for name, value in columns.row.items() if isinstance(value, list)}
+        names += [
+            name
+            for name, items in lists.items()
+            if len(items) > 1 and _are(str, items) and (has_key or gold not in items)
+        ]
+    if names:
+        raise RowError(
+            f"{list_names(names)} may hold options, in a layout that pz does not know. "
+            f"{columns.present()}. Call a list `choices`, and columns `option1` and so on. To ask "
+            "without them, set join_columns=false"
+        )
 
 
 def _read_list(

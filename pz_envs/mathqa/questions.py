@@ -13,7 +13,13 @@ from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS, find_answer,
 from pz_envs._records.columns import QUESTION_COLUMNS, Columns, is_empty, read_text
 from pz_envs._records.messages import Message, holds_messages, parse_nested, read_messages
 from pz_envs._records.record import RowError, excerpt
-from pz_envs.mathqa.options import LABEL_COLUMNS, Options, peek_options, write_options
+from pz_envs.mathqa.options import (
+    LABEL_COLUMNS,
+    Options,
+    peek_options,
+    refuse_unread_options,
+    write_options,
+)
 from pz_envs.mathqa.task_parts import join_named, join_task
 
 CHAT_COLUMNS = ("messages", "conversations", "conversation", "chat", "dialog", "dialogue")
@@ -154,6 +160,8 @@ def read_gold(columns: Columns, reply: Message | None, output: str | None, quest
         name, answers = output, read_answers(columns.get(output), output)
     else:
         name, answers = find_answer(columns, reply)
+    if options is None and answers and columns.joins and not output:
+        refuse_unread_options(columns, name, answers[0], question)
     if len(answers) > 1 and isinstance(columns.row.get(name), list) and not name.endswith("s"):
         columns.notes.append("with a list of answers, of which any one pays")
     if not isinstance(options, Options) or write_options(options.by_letter, question):

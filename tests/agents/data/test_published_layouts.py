@@ -7,6 +7,7 @@ import re
 import pytest
 
 from pz_agents.data import Questions
+from pz_envs.errors import DataError
 
 COUNT = 24
 GPQA = ("Question", "Correct Answer", *(f"Incorrect Answer {n}" for n in (1, 2, 3)))
@@ -103,6 +104,50 @@ def test_only_the_right_option_wins(tmp_path, name, error, wins):
 def test_option_that_a_spreadsheet_has_damaged_is_asked_as_published(tmp_path):
     path = write(tmp_path / "mmlu.csv", lambda n: [ask(n), "a few", "some", "all", "#NAME?", "D"])
     assert count_wins(path, lambda _, question: letter_of(r"#NAME\?", question)) == COUNT
+
+
+def test_options_are_read_as_datasets_writes_them_to_csv(tmp_path):
+    path = tmp_path / "mmlu.csv"
+    with path.open("w", newline="") as file:
+        cell = """['one two' "it's" ' a ' 'b'\n 'c']"""
+        csv.writer(file).writerows([("question", "choices", "answer"), ("Which?", cell, 1)])
+    env = Questions(str(path), split="all")
+    assert env.reset(seed=0)[0] == "Which?\n\nA. one two\nB. it's\nC. a\nD. b\nE. c"
+    assert env.expert_action() == "B"
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"alternatives": ["red", "blue"], "answer": "B"},
+        {"answers": ["red", "blue"], "correct": 1},
+        {"answers": ["red", "blue"], "correct_answer": "B"},
+        {"Answer 1": "red", "Answer 2": "blue", "Correct Answer": 2},
+    ],
+)
+def test_options_in_an_unknown_layout_are_refused(tmp_path, row):
+    path = write(tmp_path / "quiz.jsonl", lambda n: {"question": ask(n), **row})
+    with pytest.raises(DataError, match=r"quiz.jsonl:1: .* may hold options.* Present: question"):
+        Questions(path, split="all")
+    assert len(Questions(path, split="all", join_columns=False).task_range) == COUNT
+
+
+@pytest.mark.parametrize(
+    ("names", "trained"),
+    [
+        (("qaTrain", "qaTest"), {"qaTrain"}),
+        (("gsm8ktrain", "gsm8kdev"), {"gsm8ktrain"}),
+        (("pretrain", "contest"), {"pretrain", "contest"}),
+    ],
+)
+def test_split_is_found_in_a_name_without_separators(tmp_path, names, trained):
+    for name in names:
+        write(
+            tmp_path / f"{name}.jsonl",
+            lambda n, name=name: {"question": f"{name} {n}", "answer": n},
+        )
+    env = Questions(str(tmp_path), split="train")
+    assert {env.reset(options={"index": n})[0].split()[0] for n in env.task_range} == trained
 
 
 def test_right_answer_beside_wrong_ones_changes_its_place(tmp_path):
