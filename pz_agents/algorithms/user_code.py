@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import logging
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -22,6 +21,7 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.config import Settings
 from pz_agents.errors import AlgorithmError
 from pz_agents.types import Trajectory
+from pz_envs._records.splits import warn_once
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -36,8 +36,6 @@ _RUN_METRICS = frozenset({
     "out_of_memory", "seconds", "rollout_seconds", "learn_seconds",
 })  # fmt: skip
 """What a run measures itself. Its curves, schedules and stops read these."""
-
-_logger = logging.getLogger(__name__)
 
 
 def algorithms_in(place: str) -> list[str]:
@@ -202,13 +200,8 @@ def _name_stat(algorithm: str, part: Callable[..., Any], key: str) -> str:
     is_taken = key in _RUN_METRICS or str(key).startswith(("eval/", "eval_"))
     if not is_taken or is_pz_module(getattr(part, "__module__", "")):
         return key
-    _warn_of_renaming(algorithm, key)
+    warn_once(f"{algorithm}: `{key}` is a metric of the run; your stat is `own_{key}`")
     return f"own_{key}"
-
-
-@functools.cache
-def _warn_of_renaming(algorithm: str, key: str) -> None:
-    _logger.warning("%s: `%s` is a metric of the run; your stat is `own_%s`", algorithm, key, key)
 
 
 def _is_result(result: Any) -> bool:

@@ -14,6 +14,7 @@ from pz_agents.errors import EngineMissing
 from pz_agents.models._choices import CANNOT_CHOOSE
 from pz_agents.models.remote import ModelHost
 from pz_agents.runtime import Resources
+from pz_agents.training.progress import announce
 from pz_agents.training.settings import FleetSettings, adapter_rank
 from pz_envs.errors import ConfigError, InfraError
 
@@ -50,7 +51,8 @@ def engine_model(
         if getattr(settings, "choose", False) is True:
             raise ConfigError(CANNOT_CHOOSE)
         where = f"{settings.engine_share:g} of a GPU's memory each" if has_gpu else "on the CPU"
-        _logger.warning("engines (%d) sample with vLLM, %s", settings.engines, where)
+        limit = f", with room for a context of {context} tokens" if context else ""
+        announce(f"engines ({settings.engines}) sample with vLLM, {where}{limit}")
         separator = "&" if "?" in source else "?"  # arguments of the chat template come first
         spec = f"vllm:{source}{separator}required=true&memory={settings.engine_share}"
         if rank := adapter_rank(getattr(settings, "lora_rank", 0)):
@@ -59,7 +61,6 @@ def engine_model(
         if batches_ahead or not settings.colocate_all:
             spec += "&sleeps=false"
         if context:
-            _logger.warning("their cache has room for a context of %d tokens", context)
             spec += f"&context={context}"
         return spec
     if settings.vllm_required:

@@ -10,18 +10,15 @@ it and the others wait.
 
 from __future__ import annotations
 
-import functools
-import logging
 from collections.abc import Callable
 from typing import TypeVar, cast
 
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import require
 
 numba = require("numba", "pz-agents[search]")
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
-
-_logger = logging.getLogger(__name__)
 
 
 def compile_kernel(
@@ -51,17 +48,10 @@ def compile_kernel(
         except (RuntimeError, OSError):  # no folder for the cache can be written
             pass
         except (ImportError, AttributeError, TypeError) as error:  # numba's internals have changed
-            _warn_uncached(str(error))
+            warn_once(
+                f"pz's cache of kernels does not work with numba {numba.__version__} ({error}), so "
+                "every process compiles them. `pip check` says whether pz supports this version"
+            )
         return cast(_Function, kernel)
 
     return decorate
-
-
-@functools.cache
-def _warn_uncached(cause: str) -> None:
-    _logger.warning(
-        "pz's cache of kernels does not work with numba %s (%s), so every process compiles them. "
-        "`pip check` says whether pz supports this version",
-        numba.__version__,
-        cause,
-    )

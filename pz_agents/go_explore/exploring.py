@@ -83,7 +83,7 @@ class Exploring(GraphMethod):
                 _logger.warning(
                     "%s began in %d different states in %d episodes. The preset `exploring` can "
                     "return only from a first state that repeats. For new tasks in every episode, "
-                    "take",
+                    "leave the preset out",
                     *(env, starts, played),
                 )
         return super().after_collection(episodes, learner)

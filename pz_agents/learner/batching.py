@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 from pz_agents.errors import ModelError
 from pz_agents.learner.team import RankTeam
 from pz_agents.models.network.architecture import split_at_switch
+from pz_agents.training.progress import announce
 
 if TYPE_CHECKING:
     from pz_agents.learner.sharding import Shards
@@ -160,9 +161,7 @@ class Batcher:
         tokens, rows = max((self._padded(step, part), len(part)) for part in parts)
         if rows > 1:
             self.budget = max(tokens // 2, 1)
-            _logger.warning(
-                "memory ran out with %d tokens a micro-batch; going on with %d", tokens, self.budget
-            )
+            announce(f"memory ran out at {tokens} tokens a micro-batch; taking {self.budget}")
             return
         self.longest = tokens * 3 // 4
         self.cut(step, self.longest)

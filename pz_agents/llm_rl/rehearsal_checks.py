@@ -27,8 +27,6 @@ _LONG_LIST_TOKENS = 2000
 _MOST_OVERFLOWS = 0.2
 """Above this share of turns, the model remembers fewer than five."""
 
-_WIDE_SPREAD = 2.0
-"""Above this ratio between two roles' tokens, the range is reported beside the mean."""
 
 _MESSAGE_TOKENS = 64  # an allowance for what templates put around an observation
 
@@ -68,24 +66,7 @@ def judge_play(
     pairs = (pair for episode in bases for pair in pairwise(episode.steps))
     overflows = sum(_overflows(before, step, model, room) for before, step in pairs)
     rehearsal = replace(rehearsal, tokens=tokens, most_tokens=most, overflows=overflows)
-    return rehearsal.add(
-        *_check_prompts(rehearsal, steps, model),
-        *_check_replies(bases, settings),
-        *_describe_spread(bases),
-    )
-
-
-def _describe_spread(episodes: Sequence[Trajectory]) -> Iterator[str]:
-    """Yield a note if no one mean can hold for every player, as where only a search shows much."""
-    later: defaultdict[str, list[int]] = defaultdict(list)
-    for episode in episodes:
-        later[role_of(episode)] += count_new_tokens(episode)[1:]
-    means = sorted(statistics.fmean(counts) for counts in later.values() if counts)
-    if means and means[-1] > _WIDE_SPREAD * means[0]:
-        yield (
-            f"A later turn adds {means[0]:,.0f} to {means[-1]:,.0f} prompt tokens, depending on "
-            "the player. The hours are planned with the mean, and the memory with the most"
-        )
+    return rehearsal.add(*_check_prompts(rehearsal, steps, model), *_check_replies(bases, settings))
 
 
 def check_failures(episodes: Sequence[Trajectory]) -> Iterator[Problem]:

@@ -48,6 +48,7 @@ from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors, write_tensors
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.progress import announce
 from pz_agents.training.resuming import check_stored
 from pz_agents.training.run_notes import RolloutSample
 from pz_agents.training.settings import TrainSettings
@@ -152,12 +153,9 @@ class LanguageModelTrainer(Trainer):
         has_one_round = self._has_own_rewards or settings.return_to_states
         if has_one_round and hasattr(self.collector.options, "max_rounds"):
             cause = "`reward_function` and `reward_model` pay after a step's episodes are played"
-            _logger.warning(
-                "%s's dynamic sampling is off: %s. Groups with equal rewards are left out, not "
-                "replaced",
-                settings.algorithm,
-                cause if self._has_own_rewards else "`return_to_states` chooses a step's groups",
-            )
+            if not self._has_own_rewards:
+                cause = "`return_to_states` chooses a step's groups"
+            announce(f"{settings.algorithm}'s dynamic sampling is off: {cause}")
         if self.state and settings.batches_ahead:
             _logger.warning(
                 "episodes are played ahead, so their state is as old as their weights. For the "
@@ -610,6 +608,6 @@ def _open_store(folder: Path, resumed: Path | None, role: Role) -> ExperienceSto
             # A damaged file was moved out of the way; one of another version was not.
             if buffer is None or path.exists():
                 raise
-    _logger.warning("%s goes on from the copy in %s", path, buffer)
+    announce(f"{path} goes on from the copy in {buffer}")
     write_atomic(path, buffer.read_bytes())
     return ExperienceStore(path, role)

@@ -5,7 +5,6 @@ An argument at TRL's default leaves the algorithm's own default, such as DAPO's 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from typing import Any
 
@@ -37,7 +36,7 @@ LOSS_TYPES = {
 
 LOSS_ARGUMENTS = (*_OPTIONS, "loss_type", "use_bias_correction_kl")
 
-_logger = logging.getLogger(__name__)
+_CAP = "takes `epsilon_high` as the cap on the ratio. Write 1 or more, e.g. 5.0"
 
 
 def translate_loss(
@@ -64,25 +63,14 @@ def translate_loss(
         options |= translated
     if (defaults | options).get("surrogate") == "cispo":
         if args.epsilon_high is not None:
-            options["clip_high"] = _translate_cap(args.epsilon_high)
+            if args.epsilon_high < 1:
+                raise ConfigError(f"GRPOConfig: CISPO {_CAP}")
+            options["clip_high"] = args.epsilon_high - 1
     elif "epsilon" in changed and "clip_high" in defaults:
         options.setdefault("clip_high", args.epsilon)
     if args.beta and args.use_bias_correction_kl and "kl_correction" in defaults:
         options["kl_correction"] = True
     return options
-
-
-def _translate_cap(cap: float) -> float:
-    """Return ``clip_high`` for CISPO's ``epsilon_high``, which in TRL is the cap on the ratio."""
-    if cap >= 1:
-        return cap - 1
-    _logger.warning(
-        "GRPOConfig: for CISPO, TRL's `epsilon_high` is the cap itself, and %g would cut every "
-        "weight. pz caps at %g; write that as `epsilon_high`",
-        cap,
-        1 + cap,
-    )
-    return cap
 
 
 def _check_loss_type(args: trl.GRPOConfig) -> None:
@@ -92,7 +80,7 @@ def _check_loss_type(args: trl.GRPOConfig) -> None:
     elif name == "bnpo" and args.gradient_accumulation_steps > 1:
         problem = "averages in each micro-batch, and pz over the whole batch. Write 'dapo' for that"
     elif name == "cispo" and (args.epsilon_high or 0) < 1:
-        problem = "takes `epsilon_high` as the cap on the ratio. Write 1 or more, e.g. 5.0"
+        problem = _CAP
     elif getattr(args, "entropy_coef", 0) and LOSS_TYPES[name]["aggregation"] != "token_mean":
         problem = (
             "would also decide how pz averages the entropy bonus, unlike in TRL. To accept that, "

@@ -29,6 +29,7 @@ from pz_agents.planner.reader.memory import MAX_INSTRUCTION_TOKENS, MAX_OBSERVAT
 from pz_agents.planner.replay import Episode, find_steps
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
+from pz_agents.training.progress import announce
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 
@@ -163,10 +164,9 @@ class PlannerLearner:
             self.critic_learner.imagined.clear()
             for play in plays:
                 play.episode = without_credit(play.episode)
-            _logger.warning(
-                "step %d: the game pays for an early defeat, so the agent ignores that credit "
-                "and plays to win. To keep it: tuning.drop_partial_credit=false",
-                step,
+            announce(
+                f"step {step}: the game pays for an early defeat, so the agent ignores that credit "
+                "and plays to win. To keep it: tuning.drop_partial_credit=false"
             )
 
     def _test_model(self, new: list[Episode]) -> dict[str, float]:
@@ -224,7 +224,7 @@ def _record_origins(plays: list[Play], collected: list[Played]) -> None:
 def _explain_no_search(step: int, profile: Profile, *, has_graph: bool) -> None:
     memory = "uses memory and " if profile.remembers else ""
     search = "searches only its kept graph" if has_graph else "does not search"
-    _logger.warning("step %d: %s, so the agent %s%s", step, profile.no_search, memory, search)
+    announce(f"step {step}: {profile.no_search}, so the agent {memory}{search}")
 
 
 def _start_from(policy: Policy, settings: PlannerSettings) -> None:

@@ -53,6 +53,7 @@ from pz_agents.priorzero.prior_settings import LanguageSettings as LanguageSetti
 from pz_agents.priorzero.served import ServedModel, is_served
 from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
+from pz_agents.training.progress import announce
 from pz_agents.types import Ids, LogProbs
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, InfraError
@@ -623,7 +624,7 @@ def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrio
         served = ServedModel(model, settings.model, keeps=settings.kind == "rank")
         scores = settings.kind in SCORING
         if not served.check(scores=scores) and scores:
-            _logger.warning("%s gives no scores: taking language.kind=rank", model.name)
+            announce(f"{model.name} gives no scores: taking language.kind=rank")
             settings = settings.as_ranking()
             served = ServedModel(model, settings.model, keeps=settings.kind == "rank")
         model = cast(LanguageModel, served)

@@ -92,7 +92,7 @@ def start_local_ray(**options: Any) -> None:
                     return
                 ray.shutdown()
                 raise _explain_unknown_ray()
-        _logger.warning("Ray's start timed out; starting it again")
+        _logger.info("Ray's start timed out; starting it again")
 
 
 def _explain_unknown_ray() -> InfraError:

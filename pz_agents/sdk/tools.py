@@ -8,10 +8,8 @@ class gets one instance for each episode. ``reset(**row)`` may return text that 
 from __future__ import annotations
 
 import contextlib
-import functools
 import inspect
 import json
-import logging
 import re
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -19,6 +17,7 @@ from typing import Any
 
 from pz_agents.errors import WrongAgentError
 from pz_envs import catalog
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
 Tool = Callable[..., Any]
@@ -33,8 +32,6 @@ _CREDENTIAL = re.compile(
 
 ENVIRONMENT = "environment_state"
 """The key in a step's notes of what ``read_state`` returns."""
-
-_logger = logging.getLogger(__name__)
 
 
 def load_tools(given: str | Tool | Sequence[str | Tool]) -> tuple[list[Tool], list[Tool]]:
@@ -106,14 +103,9 @@ def _offer(value: Any, name: str, owner: str) -> list[Tool]:
         tool = _as_function(value, name)
         describe_tools([tool])
     except (WrongAgentError, TypeError, ValueError) as error:
-        _warn_once(f"`{name}` of {owner} is not offered as a tool: {error}")
+        warn_once(f"`{name}` of {owner} is not offered as a tool: {error}")
         return []
     return [tool]
-
-
-@functools.cache
-def _warn_once(text: str) -> None:
-    _logger.warning("%s", text)
 
 
 def _as_function(tool: Any, name: str = "") -> Tool:

@@ -8,11 +8,9 @@ a thought is shown: whether a model thinks is its own setting.
 from __future__ import annotations
 
 import json
-import logging
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cache
 from typing import Any
 
 from pz_agents.models.chat.message import ToolCall, dump_arguments
@@ -30,6 +28,7 @@ from pz_agents.serving.translation import (
     unsupported,
     without_nulls,
 )
+from pz_envs._records.splits import warn_once
 
 _LOST = {
     "thinking": "To set it, add ?reasoning_effort=LEVEL or ?extra_body=JSON to the model",
@@ -56,8 +55,6 @@ _ERRORS = {
 }
 _SIGNATURE = "unsigned"
 """Clients drop a thinking block whose signature is empty."""
-
-_logger = logging.getLogger(__name__)
 
 
 def to_chat(body: Mapping[str, Any]) -> Json:
@@ -100,17 +97,10 @@ def warn_of_losses(body: Mapping[str, Any], model: str) -> None:
             lost.update(["cache_control"] if part.get("cache_control") else ())
             parts.append(part.get("content"))
     for name in sorted(lost):
-        _warn_of_loss(name, model)
-
-
-@cache
-def _warn_of_loss(name: str, model: str) -> None:
-    _logger.warning(
-        "`%s` of a Messages request does not reach %s, as OpenAI's APIs have no such field. %s",
-        name,
-        model,
-        _LOST[name],
-    )
+        warn_once(
+            f"`{name}` of a Messages request does not reach {model}, as OpenAI's APIs have no such "
+            f"field. {_LOST[name]}"
+        )
 
 
 def _read_message(message: Any, where: str) -> list[Json]:

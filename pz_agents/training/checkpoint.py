@@ -25,6 +25,7 @@ from typing import Any
 from pz_agents.models.files.adapter_base import BASE_MODEL
 from pz_agents.rollout.store import check_store_format
 from pz_agents.training._run_files import check_json_format, read_json, write_json
+from pz_agents.training.progress import announce
 from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import fsync_folder, sha256_file
@@ -348,7 +349,7 @@ def set_aside(run: Path, paths: list[Path]) -> None:
         target = aside / path.relative_to(run)
         target.parent.mkdir(parents=True, exist_ok=True)
         path.rename(target)
-    _logger.warning("what was in %s is now in %s", run, aside)
+    announce(f"what was in {run} is now in {aside}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -183,12 +183,9 @@ class Steps:
         settings, text = self.settings, f"stopped after step {self.done}"
         if reason == "early_stopping":
             rule = settings.early_stopping
-            _logger.warning(
-                "stopped early after step %d: the last %d values of `%s` brought no improvement "
-                "(`early_stopping=null` goes on)",
-                self.done,
-                rule.patience,
-                rule.metric,
+            announce(
+                f"stopped early after step {self.done}: the last {rule.patience} values of "
+                f"`{rule.metric}` brought no improvement (`early_stopping=null` goes on)"
             )
         elif reason == "requested" and (file := self.folder / checkpoint.FINISH).exists():
             announce(f"{text}: the file {file} ends the run; delete it to train on")

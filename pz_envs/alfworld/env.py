@@ -230,7 +230,7 @@ class ALFWorldEnv(TextEnv):
         self._game, self._record = game, opened.record
         fell_back = opened.not_covered if self._engine == "native" else ""
         if fell_back:
-            _log.warning("%s is played on the reference engine: %s", game.name, fell_back)
+            _log.info("%s is played on the reference engine: %s", game.name, fell_back)
         self._extra = {
             "game": game.name,
             "task_type": game.task_type,

@@ -123,7 +123,7 @@ class CommandCache:
     def _set_aside(self, error: Exception) -> None:
         """Rename the broken file; whoever else has it open keeps writing to the renamed one."""
         aside = self.path.with_name(f"{self.path.name}.corrupt-{os.getpid()}")
-        _LOG.warning("%s is damaged (%s); renamed to %s, starting anew", self.path, error, aside)
+        _LOG.info("%s is damaged (%s); renamed to %s, starting anew", self.path, error, aside)
         for suffix in ("", "-wal", "-shm"):
             source = self.path.with_name(self.path.name + suffix)
             try:

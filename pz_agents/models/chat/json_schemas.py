@@ -8,7 +8,6 @@ get a greatest length, and objects lose the properties that no caller would read
 from __future__ import annotations
 
 import json
-import logging
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -18,6 +17,7 @@ from urllib.parse import unquote
 from llguidance import LLMatcher, LLTokenizer
 
 from pz_agents.models.grammar import GrammarError, Schema, check_schema
+from pz_envs._records.splits import warn_once
 
 Node = dict[str, Any]
 
@@ -49,8 +49,6 @@ _FORMATS = {*_TIME_LENGTHS, "date", "email", "hostname", "ipv4", "ipv6", "uuid",
 """Those that llguidance knows. Any other format only annotates."""
 _LOOK_AROUND = re.compile(r"\(\?<?[=!]")
 _MOST_NODES = 100_000
-
-_logger = logging.getLogger(__name__)
 
 
 def normalize_schema(schema: Schema) -> Schema:
@@ -234,7 +232,7 @@ class _Normalizer:
             node["prefixItems"] = list(map(self._visit, node["prefixItems"]))
         node["items"] = self._visit(node.get("items", {}))
         if node.pop("uniqueItems", False):
-            _warn_of_repeats()
+            warn_once("constrained decoding cannot keep `uniqueItems`: a reply may repeat an item")
 
 
 def _drop_annotations(node: Any) -> Node:
@@ -301,8 +299,3 @@ def _has_negative_multiples() -> bool:
     """Return whether ``multipleOf`` allows a minus sign; in llguidance 1.7, vLLM's, it does not."""
     grammar = LLMatcher.grammar_from_json_schema({"type": "number", "multipleOf": 0.5})
     return LLMatcher(LLTokenizer("byte"), grammar, log_level=0).validate_tokens([*b"-1"]) == 2
-
-
-@cache
-def _warn_of_repeats() -> None:
-    _logger.warning("constrained decoding cannot keep `uniqueItems`: a reply may repeat an item")

@@ -94,7 +94,7 @@ class ContextLength:
         with self._lock:
             if named > self._most_tokens and named < (self._kept.tokens or named + 1):
                 self._kept = replace(self._kept, tokens=named)
-                _logger.warning("%s has a context of %d tokens", self._name, named)
+                _logger.info("%s has a context of %d tokens", self._name, named)
         known, ids = self.estimate(trial), int(_SHARE_KEPT * prompt) + reply
         if trial.has_default_reply and not named and reply > prompt:
             ids = prompt + reply // 2  # the reply's limit is the likelier cause

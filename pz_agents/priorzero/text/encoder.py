@@ -96,7 +96,7 @@ class TextEncoder:
                 action(cache, pairs)
         except (sqlite3.Error, OSError, InfraError) as error:
             self._has_cache = False
-            _logger.warning("going on without vectors/%s.db of pz's cache: %s", self.name, error)
+            _logger.info("going on without vectors/%s.db of pz's cache: %s", self.name, error)
 
     def _load(self, cache: sqlite3.Connection, pairs: Iterable[Pair]) -> None:
         for pair in pairs:

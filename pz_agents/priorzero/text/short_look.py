@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 
 import numpy as np
 import torch
@@ -17,6 +16,7 @@ from pz_agents.models.size import count_parameters
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.priorzero.prior_settings import LEARNED
 from pz_agents.priorzero.text.encoder import has_weights
+from pz_agents.training.progress import announce
 from pz_agents.worldmodel.texts import Texts
 
 _LARGE = 1e9
@@ -27,14 +27,12 @@ _SLOW_ON_CPU = 2e7
 
 _EPISODES = 32
 
-_logger = logging.getLogger(__name__)
-
 
 def choose_kind(language: LanguageSettings, settings: PlaySettings) -> str:
     """Return ``own`` or ``learned``, and log why."""
     kind, reason = _look(language.model_copy(update={"kind": "own"}), settings)
     taken = "a learned prior on its frozen vectors" if kind == LEARNED else "its zero-shot scores"
-    _logger.warning("%s %s: taking %s (language.kind=%s)", language.model, reason, taken, kind)
+    announce(f"{language.model} {reason}: taking {taken} (language.kind={kind})")
     return kind
 
 
