@@ -26,13 +26,11 @@ class Request:
 
     rows: the catalogue.
     made: the row of each pz environment that the code has made, by the object's ``id``.
-    has_set_split: whether the purpose has decided the split of one of them.
     """
 
     purpose: Literal["train", "eval"] | None
     rows: Sequence[EnvRow]
     made: dict[int, EnvRow] = field(default_factory=dict)
-    has_set_split: bool = False
 
 
 _request: ContextVar[Request | None] = ContextVar("request", default=None)
@@ -81,7 +79,6 @@ def add_split(env: object, arguments: Sequence[Any], named: Mapping[str, Any]) -
     split = {"train": row.train_kwargs, "eval": row.eval_kwargs, None: {}}[request.purpose]
     chosen = {key for key, value in given.items() if not _is_default(value)}
     if (row.train_kwargs.keys() | row.eval_kwargs.keys()) - chosen and request.purpose:
-        request.has_set_split = True
         defaults = {key: row.kwargs[key] for key in row.train_kwargs if key in row.kwargs}
         kwargs |= {key: value for key, value in {**defaults, **split}.items() if key not in chosen}
     return kwargs

@@ -385,9 +385,7 @@ def _hash_of_version(path: str, algorithm: str, version: tuple[int, ...]) -> str
         return _digest(path, algorithm)
     key = hashlib.sha256(repr((path, version)).encode()).hexdigest()
     with contextlib.suppress(OSError, InfraError):
-        note = cache_dir() / "hashes" / key
-        if not note.is_file():  # earlier releases put no format number into the name
-            note = note.with_suffix(".v2")
+        note = cache_dir() / "hashes" / f"{key}.v2"
         if not note.is_file():
             write_atomic(note, sha256_file(path))
         return note.read_text("ascii")

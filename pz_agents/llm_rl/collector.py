@@ -40,7 +40,7 @@ from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory
-from pz_envs.catalog import count_tasks, families
+from pz_envs.catalog import count_tasks, families, make_env
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import TextEnv, text_env
 
@@ -482,8 +482,6 @@ def env_factory(
     environment: RunEnv | None = None,
 ) -> Any:
     """Return the function that makes ``environment``, or the run's first, for ``split``."""
-    from pz_envs.catalog import make_env
-
     environment = environment or list_environments(settings)[0]
     if settings.env == DATA_ENV:
         mixture = find_mixture(split)
@@ -502,8 +500,6 @@ def env_factory(
 
 def _make_bare_env(env_id: str, **kwargs: Any) -> TextEnv:
     """Return a game that takes each command as it is, also those that a branch sends again."""
-    from pz_envs.catalog import make_env
-
     env = make_env(env_id, **kwargs)
     text_env(env)._takes_bare_commands = True
     return env

@@ -34,7 +34,7 @@ from pz_agents.llm_rl.episode_metrics import episode_metrics, share_of_identical
 from pz_agents.llm_rl.fresh_start import drop_unused_fresh_model, resolve_fresh_model
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step, needs_wins
-from pz_agents.models import load_model, starting_model
+from pz_agents.models import starting_model
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, episode_key
 from pz_agents.rollout import ExperienceStore
@@ -232,13 +232,6 @@ class LanguageModelTrainer(Trainer):
     def memory_advice(settings: Any) -> str:
         """Return changes of the settings, each with the memory that the run would then take."""
         return advice(settings, max(settings.max_tokens_per_microbatch, settings.max_new_tokens))
-
-    @staticmethod
-    def player(folder: Path, **kwargs: Any) -> Any:
-        """Return the agent that plays with the trained model in ``folder``."""
-        from pz_agents.sdk.loading import load_agent
-
-        return load_agent("zeroshot", model=load_model(str(folder)), kwargs=kwargs)
 
     def list_evaluations(self, settings: Any) -> list[Evaluation]:
         """Return the evaluation in each of the run's environments."""

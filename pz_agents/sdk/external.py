@@ -184,7 +184,7 @@ class _Program:
         self._send(
             {
                 "observation": turn.observation,
-                "info": {name: _json(value) for name, value in turn.info.items()},
+                "info": dict(turn.info),
                 "reward": turn.reward,
                 "turn": turn.index,
                 "seed": turn.seed,
@@ -230,7 +230,9 @@ class _Program:
     def _send(self, message: Any) -> None:
         assert self._process.stdin is not None
         with contextlib.suppress(BrokenPipeError):  # the end of its output tells of its end
-            self._process.stdin.write(json.dumps(message).encode() + b"\n")
+            self._process.stdin.write(
+                json.dumps(message, default=str, skipkeys=True).encode() + b"\n"
+            )
             self._process.stdin.flush()
 
     def _listen(self, stream: IO[bytes]) -> None:
@@ -273,15 +275,6 @@ def _action_in(line: str) -> Action | None:
         return Action("", stop=True)
     text = message.get("action") if isinstance(message, dict) else None
     return Action(text) if isinstance(text, str) else None
-
-
-def _json(value: Any) -> Any:
-    """Return ``value``, or what it reads like where JSON cannot say it."""
-    try:
-        json.dumps(value)
-    except (TypeError, ValueError):
-        return str(value)
-    return value
 
 
 def _close(proxy: RecordingProxy, programs: dict[str, _Program]) -> None:

@@ -6,7 +6,6 @@ name the user's file and line.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import copy
 import inspect
@@ -15,10 +14,10 @@ import shutil
 import tempfile
 from collections import deque
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from pz_agents._event_loop import wait_for
 from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError
 from pz_envs.errors import InfraError
@@ -71,10 +70,7 @@ def call_method(learner: Any, name: str, argument: Any, owner: str) -> Any:
     """
     try:
         result = getattr(learner, name)(argument)
-        if inspect.iscoroutine(result):
-            with ThreadPoolExecutor(1) as pool:  # a notebook's thread has an event loop already
-                return pool.submit(asyncio.run, result).result()
-        return result
+        return wait_for(result) if inspect.iscoroutine(result) else result
     except InfraError:
         raise
     except Exception as error:  # foreign code: whatever it raises, the step is lost

@@ -37,7 +37,6 @@ from pz_agents.serving.sessions import Exchange, Session
 from pz_agents.types import Action, Truncation
 from pz_envs.errors import InfraError
 from pz_envs.seeding import derive_seed
-from pz_envs.web import LOOPBACK
 
 _PATIENCE_SECONDS = 5.0
 """A round begins without the other programs when none has sent a request for so long."""
@@ -54,8 +53,6 @@ class RecordingProxy(ModelServer):
 
     Args:
         model: what answers.
-        host: where to listen.
-        port: 0 takes a free one.
         in_rounds: requests are answered only during ``wait``, unless the model batches them itself.
         models: for a name or a glob that clients ask for, the spec of its model, or ``policy``.
 
@@ -71,8 +68,6 @@ class RecordingProxy(ModelServer):
         self,
         model: LanguageModel,
         *,
-        host: str = LOOPBACK,
-        port: int = 0,
         in_rounds: bool = False,
         models: Mapping[str, str] | None = None,
     ) -> None:
@@ -86,7 +81,7 @@ class RecordingProxy(ModelServer):
         self._changed = threading.Condition()
         concurrent: int = getattr(model, "concurrent_requests", 0)
         self._in_rounds = in_rounds and not (concurrent or hasattr(model, "generate_async"))
-        super().__init__(model, host=host, port=port, sessions=self._recordings)
+        super().__init__(model, sessions=self._recordings)
 
     def open(self, max_calls: int | None = None) -> Recording:
         """Return a new session that is served at most ``max_calls`` requests a turn."""

@@ -12,7 +12,6 @@ end a run. Nothing is sent anywhere unless the monitor's own settings say so. Pl
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib.util
 import json
 import logging
@@ -69,7 +68,7 @@ class MetricsLog:
         """Add one step; ``metrics`` has its number under ``step``."""
         step = int(metrics["step"])
         lasting = dict(metrics)
-        timed = {name: lasting.pop(name) for name in filter(_is_timed, metrics)}
+        timed = {name: lasting.pop(name) for name in filter(_TIMED.search, metrics)}
         for file, values in zip(self._files, (lasting, {"step": step, **timed}), strict=True):
             file.write(_line(values))
             file.flush()
@@ -106,11 +105,6 @@ class MetricsLog:
         except Exception:  # foreign code that may want the network: training goes on without it
             _logger.warning("the monitor failed and gets no more metrics", exc_info=True)
             self._monitor = None
-
-
-@functools.cache
-def _is_timed(name: str) -> bool:
-    return _TIMED.search(name) is not None
 
 
 def _link(link: Path) -> None:

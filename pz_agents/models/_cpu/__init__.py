@@ -10,9 +10,7 @@ This file decides whether the sampler, and bfloat16, are used. It does not impor
 
 from __future__ import annotations
 
-import logging
 import os
-from functools import cache
 from importlib.util import find_spec
 from typing import Any
 
@@ -20,6 +18,7 @@ import torch
 
 from pz_agents.cpu.features import has_bfloat16 as _has_bfloat16
 from pz_agents.cpu.features import has_fast_integers
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
 SWITCH = "PZ_SAMPLER"
@@ -52,8 +51,6 @@ _PLAIN_MODULES = (
     *("ModuleDict", "ParameterDict", "Identity", "Dropout"),  # within peft's layers
 )
 _FIXED_POSITIONS = ("default", "llama3")
-
-_logger = logging.getLogger(__name__)
 
 
 def is_enabled() -> bool:
@@ -166,7 +163,7 @@ def rounding_gap(network: Any) -> float:
 def bfloat16_is_quick() -> bool:
     """Return whether this CPU has bfloat16 instructions; warn once if it has none."""
     if not _has_bfloat16():
-        _warn_of_bfloat16()
+        warn_once("`precision` is bfloat16, which this CPU lacks. Computing in float32 instead")
     return _has_bfloat16()
 
 
@@ -175,14 +172,6 @@ def uses_bfloat16(precision: str) -> bool:
     if precision == "bfloat16":
         return bfloat16_is_quick()
     return precision == "auto" and _has_bfloat16()
-
-
-@cache
-def _warn_of_bfloat16() -> None:
-    _logger.warning(
-        "`precision` is bfloat16, but this CPU has no bfloat16 instructions and would emulate "
-        "them several times slower. Computing in float32 instead"
-    )
 
 
 def _is_hooked(module: torch.nn.Module) -> bool:
