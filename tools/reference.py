@@ -28,7 +28,7 @@ from pz_agents.algorithms import ALGORITHMS, load_algorithm, load_trainer
 from pz_agents.config import Settings, old_names
 from pz_agents.config.origins import USER, Source, flatten_settings
 from pz_agents.methods import TRAINER_PLACES
-from pz_agents.models.openai import ServerSettings
+from pz_agents.models.openai.spec import ServerSettings
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.pretraining._recipe import Recipe
 from pz_agents.settings.presets import read_table

@@ -27,7 +27,7 @@ import yaml
 from scipy import stats
 
 import pz_agents
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import find_trainer
 from pz_agents.config import merge_settings
 from pz_agents.models import load_model
 from pz_agents.prompting.agents import ZeroShot
@@ -163,7 +163,7 @@ def measure_search(
     is_main = row == "priorzero" and not is_tuning
     is_cheap = game is not GAMES["babyai"]
     players, seconds = {}, []
-    with closing(load_trainer(settings.algorithm)(settings, folder, None, **parts)) as trainer:
+    with closing(find_trainer(settings)(settings, folder, None, **parts)) as trainer:
         if is_tuning and game is GAMES["alfworld"]:  # the training games are made already
             settings = settings.model_copy(update={"env_kwargs": {"split": "valid_unseen"}})
             trainer.games[0]._settings = settings

@@ -9,7 +9,6 @@ pz's hashed n-grams and are not read by a GRU.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -159,11 +158,9 @@ class DrrnTrainer(ActingTrainer):
         policy, network, texts = policy_folder(folder), QNetwork(), Texts(_BUCKETS)
         settings = read_settings(policy)
         load_weights(network, policy)
-
-        def make_actor(texts: Texts, env: str) -> DrrnActor:
-            return DrrnActor(network, texts, settings, slots)
-
-        return ActorAgent(texts, partial(make_actor, texts), slots=slots)
+        return ActorAgent(
+            texts, lambda env: DrrnActor(network, texts, settings, slots), slots=slots
+        )
 
     def save(self, folder: Path) -> None:
         """Also write the network, its optimizer and the replay."""

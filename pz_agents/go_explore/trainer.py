@@ -8,7 +8,6 @@ memory alone.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -115,11 +114,11 @@ class GraphTrainer(ActingTrainer):
         counters = stored.get("counters", ())
         needed = read_needed_commands(policy)
 
-        def make_actor(texts: Texts, env: str) -> BaseActor:
+        def make_actor(env: str) -> BaseActor:
             follower = PathActor(texts, settings, slots, paths, counters)
             return offer_commands(follower, needed, settings)
 
-        return ActorAgent(texts, partial(make_actor, texts), slots=slots)
+        return ActorAgent(texts, make_actor, slots=slots)
 
     def save(self, folder: Path) -> None:
         """Also write the graph, and its best paths as the policy."""

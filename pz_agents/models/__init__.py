@@ -224,7 +224,7 @@ def model_identity(spec: str) -> str:
     if spec == "tiny":
         return _TINY
     if kind == "openai":
-        from pz_agents.models.openai import parse_spec
+        from pz_agents.models.openai.spec import parse_spec
 
         name, url, settings = parse_spec(spec)
         tokenizer = (settings.tokenizer or Path()).expanduser()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from pz_agents.models.metering import Meter, Spending
-from pz_agents.models.prices import KnownModel, Price
+from pz_agents.models.metering import Meter
+from pz_agents.models.prices import KnownModel, Price, Spending
 from pz_agents.models.protocol import Usage
 from pz_agents.models.records import Record
 from pz_agents.models.reservations import Amount

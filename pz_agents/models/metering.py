@@ -11,15 +11,13 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from pz_agents.models.prices import Price, Spending
 from pz_agents.models.protocol import Completion, GenerateRequest
 from pz_agents.models.reservations import FindWorst
 from pz_envs.errors import ConfigError
-
-if TYPE_CHECKING:
-    from pz_agents.models.prices import Price
 
 METER_VARIABLE = "PZ_METER"
 """Tells a run's processes who meters their API models, as JSON: ``[module:factory, argument]``."""
@@ -30,40 +28,6 @@ _alive: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 _RECENT_SECONDS = 300.0
 
 _logger = logging.getLogger(__name__)
-
-
-class Spending(NamedTuple):
-    """Tokens as a server bills them, and the number of billed requests.
-
-    ``cached_tokens`` were read from the server's cache, and ``cache_write_tokens`` written to it.
-    Both are part of ``prompt_tokens``, and ``reasoning_tokens`` are part of ``sampled_tokens``.
-    ``stated_nanodollars`` is the cost of the requests that have their own, as when a server states
-    it. The other two ``stated`` counts are those requests' parts of the tokens.
-    """
-
-    prompt_tokens: int = 0
-    sampled_tokens: int = 0
-    cached_tokens: int = 0
-    reasoning_tokens: int = 0
-    requests: int = 0
-    cache_write_tokens: int = 0
-    stated_nanodollars: int = 0
-    stated_prompt_tokens: int = 0
-    stated_sampled_tokens: int = 0
-
-    def with_cost(self, usd: float) -> Spending:
-        """Return this spending with ``usd`` as the cost of all its tokens."""
-        return self._replace(
-            stated_nanodollars=round(usd * 1e9),
-            stated_prompt_tokens=self.prompt_tokens,
-            stated_sampled_tokens=self.sampled_tokens,
-        )
-
-    def usd(self, price: Price | None) -> float | None:
-        """Return the dollars at ``price``; None without one, unless some cost is stated."""
-        if price is not None:
-            return price.usd(self)
-        return self.stated_nanodollars / 1e9 if self.stated_prompt_tokens else None
 
 
 class Answered(NamedTuple):

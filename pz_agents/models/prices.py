@@ -35,6 +35,40 @@ _CACHE_WRITE_FACTOR = 1.25
 """OpenAI and Anthropic bill a token that they write to their cache at this times its price."""
 
 
+class Spending(NamedTuple):
+    """Tokens as a server bills them, and the number of billed requests.
+
+    ``cached_tokens`` were read from the server's cache, and ``cache_write_tokens`` written to it.
+    Both are part of ``prompt_tokens``, and ``reasoning_tokens`` are part of ``sampled_tokens``.
+    ``stated_nanodollars`` is the cost of the requests that have their own, as when a server states
+    it. The other two ``stated`` counts are those requests' parts of the tokens.
+    """
+
+    prompt_tokens: int = 0
+    sampled_tokens: int = 0
+    cached_tokens: int = 0
+    reasoning_tokens: int = 0
+    requests: int = 0
+    cache_write_tokens: int = 0
+    stated_nanodollars: int = 0
+    stated_prompt_tokens: int = 0
+    stated_sampled_tokens: int = 0
+
+    def with_cost(self, usd: float) -> Spending:
+        """Return this spending with ``usd`` as the cost of all its tokens."""
+        return self._replace(
+            stated_nanodollars=round(usd * 1e9),
+            stated_prompt_tokens=self.prompt_tokens,
+            stated_sampled_tokens=self.sampled_tokens,
+        )
+
+    def usd(self, price: Price | None) -> float | None:
+        """Return the dollars at ``price``; None without one, unless some cost is stated."""
+        if price is not None:
+            return price.usd(self)
+        return self.stated_nanodollars / 1e9 if self.stated_prompt_tokens else None
+
+
 class Price(Settings):
     """Dollars for a million tokens of a model behind a server."""
 
@@ -51,8 +85,8 @@ class Price(Settings):
     """Dollars for a million prompt tokens that the server writes to its cache; None: 1.25 times
     `read`."""
 
-    def usd(self, spending: Any) -> float:
-        """Return what a ``metering.Spending`` costs, in dollars."""
+    def usd(self, spending: Spending) -> float:
+        """Return what ``spending`` costs, in dollars."""
         hits, writes = spending.cached_tokens, spending.cache_write_tokens
         cached = self.read if self.cached is None else self.cached
         written = self.read * _CACHE_WRITE_FACTOR if self.cache_write is None else self.cache_write
@@ -60,7 +94,7 @@ class Price(Settings):
         unstated_share = 1 - spending.stated_prompt_tokens / max(spending.prompt_tokens, 1)
         replies = (spending.sampled_tokens - spending.stated_sampled_tokens) * self.write
         unstated = (prompts + writes * written) * unstated_share + replies
-        return float(unstated / 1e6 + spending.stated_nanodollars / 1e9)
+        return unstated / 1e6 + spending.stated_nanodollars / 1e9
 
     @property
     def is_free(self) -> bool:
@@ -160,7 +194,7 @@ def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
     return find_known_model(*split_address(address)).price
 
 
-def sum_usd(costs: Sequence[tuple[Any, Price | None]]) -> float | None:
+def sum_usd(costs: Sequence[tuple[Spending, Price | None]]) -> float | None:
     """Return the dollars of each spending at its price, in all; None if one has no price."""
     dollars = [usd for spending, price in costs if (usd := spending.usd(price)) is not None]
     return math.fsum(dollars) if len(dollars) == len(costs) else None

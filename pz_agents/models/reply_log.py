@@ -16,7 +16,8 @@ from typing import Any, TypeVar
 import numpy as np
 
 from pz_agents.models.chat.message import ToolCall
-from pz_agents.models.metering import Answered, Meter, Spending
+from pz_agents.models.metering import Answered, Meter
+from pz_agents.models.prices import Spending
 from pz_agents.models.protocol import Completion, GenerateRequest, Usage
 from pz_agents.models.transport import NEUTRAL_OPTIONS
 

@@ -22,8 +22,9 @@ from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models import model_identity
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.metering import Answered
-from pz_agents.models.openai import OpenAIModel, parse_spec
+from pz_agents.models.openai import OpenAIModel
 from pz_agents.models.openai.connection import OutOfTokensError
+from pz_agents.models.openai.spec import parse_spec
 from pz_agents.models.protocol import Completion, GenerateRequest
 from pz_agents.models.reply_log import TRANSPORT_OPTIONS, append_reply, read_replies
 from pz_agents.types import Ids, LogProbs

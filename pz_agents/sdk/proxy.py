@@ -28,7 +28,7 @@ from pz_agents.models import load_model
 from pz_agents.models.globs import best_glob
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel
 from pz_agents.rollout.request_log import POLICY
-from pz_agents.sdk.exchanges import RequestLog, find_failure, policy_calls
+from pz_agents.sdk.exchanges import RequestLog, find_failure
 from pz_agents.sdk.recording import Sampling
 from pz_agents.serving.api import ApiError, Call
 from pz_agents.serving.backend import Backend
@@ -256,10 +256,6 @@ class Recording(Session):
             if self.outcome is None:
                 self.outcome, self.active = outcome, time.monotonic()
                 self._changed.notify_all()
-
-    def take(self) -> list[Call]:
-        """Return the policy's calls since the last action or ``take``."""
-        return policy_calls(self._take_exchanges())
 
     def take_action(
         self, text: str, reward: float | None = None, stopped: Truncation = ""

@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from pz_agents.models.chat.message import ToolCall
-from pz_agents.models.metering import Spending
 from pz_agents.models.openai import replies
+from pz_agents.models.prices import Spending
 from pz_agents.serving.api import ApiError
 
 Json = dict[str, Any]

@@ -28,7 +28,6 @@ from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import LimitReachedError
 from pz_agents.models.metering import (
     METER_VARIABLE,
-    Spending,
     is_recent,
     list_meters,
     pass_on_meter,
@@ -36,6 +35,7 @@ from pz_agents.models.metering import (
 )
 from pz_agents.models.prices import (
     Price,
+    Spending,
     find_given_price,
     override_prices,
     price_of,

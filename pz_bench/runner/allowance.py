@@ -14,8 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from pz_agents.models.metering import Spending
-from pz_agents.models.prices import Price, price_of
+from pz_agents.models.prices import Price, Spending, price_of
 from pz_agents.models.reservations import FindWorst, Reservations
 from pz_agents.models.transport import drop_transport
 from pz_agents.policy_records.runs import read_run_settings

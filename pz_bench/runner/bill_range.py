@@ -12,9 +12,10 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.models.metering import Spending, sum_spending
-from pz_agents.models.openai import estimate_context, parse_spec
+from pz_agents.models.metering import sum_spending
 from pz_agents.models.openai.pieces import PieceTokenizer
+from pz_agents.models.openai.spec import estimate_context, parse_spec
+from pz_agents.models.prices import Spending
 from pz_agents.models.protocol import ChatModel, Completion, GenerateRequest
 from pz_agents.rollout.probe import Move
 from pz_agents.sdk.loading import load_agent

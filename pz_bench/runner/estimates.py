@@ -17,8 +17,7 @@ from pz_agents.learner.workload import USED_TURNS
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model
 from pz_agents.models._specs import PRETRAINED, SPECIALISTS
-from pz_agents.models.metering import Spending
-from pz_agents.models.prices import Price, price_of
+from pz_agents.models.prices import Price, Spending, price_of
 from pz_agents.priorzero.served import is_served
 from pz_agents.prompting.conversation import TEMPLATES
 from pz_agents.training.ending import has_open_length

@@ -10,7 +10,7 @@ from typing import Any, Literal, NamedTuple
 
 from pz_agents.learner.memory import Plan, PromptTokens
 from pz_agents.llm_rl.rehearsal_report import Rehearsal
-from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Spending
 from pz_bench.cell import CellSpec
 
 State = Literal["owed", "running", "done", "failed", "locked", "not_run"]

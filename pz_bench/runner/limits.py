@@ -22,8 +22,7 @@ import pydantic
 
 from pz_agents.config import Settings
 from pz_agents.learner.workload import USED_TURNS
-from pz_agents.models.metering import Spending
-from pz_agents.models.prices import Price, price_of
+from pz_agents.models.prices import Price, Spending, price_of
 from pz_agents.training.spending import check_priced
 from pz_bench import store
 from pz_bench.cell import CellSpec

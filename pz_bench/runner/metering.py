@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.errors import LimitReachedError, ModelError
-from pz_agents.models.metering import Meter, Spending, is_recent, list_api_models
-from pz_agents.models.prices import price_of
+from pz_agents.models.metering import Meter, is_recent, list_api_models
+from pz_agents.models.prices import Spending, price_of
 from pz_agents.models.reply_log import LoggingMeter, wait_for_replies
 from pz_agents.models.reservations import FindWorst
 from pz_agents.models.transport import drop_transport

@@ -106,8 +106,8 @@ class CellNeeds:
 
 def _locate_server(model: str) -> tuple[str, int, str]:
     """Return an API model's host and port, and the variable that holds its key, if any."""
-    from pz_agents.models.openai import parse_spec
     from pz_agents.models.openai.access import choose_key_variable
+    from pz_agents.models.openai.spec import parse_spec
 
     _, url, settings = parse_spec(model)
     address = urlsplit(url)

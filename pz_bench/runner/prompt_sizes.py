@@ -19,7 +19,7 @@ from pz_agents._user_code import describe_error
 from pz_agents.learner.memory import PromptTokens
 from pz_agents.llm_rl.stand_in import StandIn
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
-from pz_agents.models.openai import estimate_context
+from pz_agents.models.openai.spec import estimate_context
 from pz_agents.models.protocol import ChatModel, Completion
 from pz_agents.prompting.conversation import Conversation, choose_template, for_family, write_reply
 from pz_agents.types import shared_length

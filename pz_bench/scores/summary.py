@@ -12,7 +12,8 @@ from typing import Literal
 
 import numpy as np
 
-from pz_agents.models.metering import Spending, sum_spending
+from pz_agents.models.metering import sum_spending
+from pz_agents.models.prices import Spending
 from pz_agents.rollout.doubts import list_doubts
 from pz_agents.rollout.evaluate import wilson
 from pz_agents.rollout.failures import is_scored, select_scored

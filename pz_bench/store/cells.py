@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from pz_agents.config import parse_settings
-from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Spending
 from pz_agents.models.transport import is_equivalent
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.rollout.evaluation import Evaluation

@@ -11,7 +11,8 @@ import hashlib
 import json
 from pathlib import Path
 
-from pz_agents.models.metering import Spending, sum_spending
+from pz_agents.models.metering import sum_spending
+from pz_agents.models.prices import Spending
 from pz_agents.models.transport import drop_transport
 from pz_bench.cell.contents import texts_in
 from pz_bench.store.files import CELL

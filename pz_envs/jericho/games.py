@@ -82,7 +82,6 @@ ztuu          z5 d8e1578470cbc676e013e03d72c93141 100 100 Zork: The Undiscovered
 """
 
 # Of the games whose counter does not begin at 0.
-_START_SCORES = {"advent": 36, "deephome": 1, "detective": 10, "ludicorp": 1}
 
 # jericho knows only one of Lost Pig's two victories, and takes Planetfall's last room for one.
 _VICTORIES = {"lostpig": "Grunk bring pig back to farm", "planetfall": "We are eternally grateful"}
@@ -176,9 +175,8 @@ class Game:
     """One game: its short name, title, story file and what its score can be.
 
     ``expert_score`` is what the walkthrough reaches that jericho bundles; None without one.
-    ``start_score`` is what the score counter shows before the first command; it is not always 0,
-    so the sum of an episode's rewards is not its score. ``won`` is what the game says at every
-    victory and at no other ending, where jericho's own test is wrong.
+    ``won`` is what the game says at every victory and at no other ending, where jericho's own test
+    is wrong.
     """
 
     name: str
@@ -187,7 +185,6 @@ class Game:
     file: str
     max_score: int
     expert_score: int | None
-    start_score: int = 0
     won: str | None = None
 
     @property
@@ -215,7 +212,6 @@ def _read_game(line: str) -> Game:
         f"{name}.{version}",
         int(max_score),
         None if expert_score == "-" else int(expert_score),
-        start_score=_START_SCORES.get(name, 0),
         won=_VICTORIES.get(name),
     )
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Spending
 from pz_agents.rollout.request_log import requests_in
 from pz_bench import store
 from pz_bench.cli import main

@@ -12,8 +12,15 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.models import load_model
-from pz_agents.models.metering import Answered, Spending
-from pz_agents.models.prices import Price, find_unused, override_prices, parse_price, price_of
+from pz_agents.models.metering import Answered
+from pz_agents.models.prices import (
+    Price,
+    Spending,
+    find_unused,
+    override_prices,
+    parse_price,
+    price_of,
+)
 from pz_agents.sdk.proxy import RecordingProxy
 from pz_agents.training.spending import read_bill
 from pz_bench import report, runner, store

@@ -15,8 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from pz_agents.models.metering import Spending
-from pz_agents.models.prices import Price
+from pz_agents.models.prices import Price, Spending
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main

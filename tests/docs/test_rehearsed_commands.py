@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import typer.main
 
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import find_trainer
 from pz_agents.cli import app
 from pz_agents.commands.train_start import choose_run
 from pz_agents.data.settings import DATA_ENV
@@ -36,7 +36,7 @@ def run(name, words):
             parsed.command.invoke(parsed)
         else:
             with choose_run(parsed.params, print) as chosen:
-                load_trainer(chosen.settings.algorithm).check(chosen.settings)
+                find_trainer(chosen.settings).check(chosen.settings)
                 if getattr(chosen.settings, "has_both_priors", False):
                     # This trainer looks for its model after `check`, before its first step.
                     fetch_model(chosen.settings.language.model)

@@ -93,6 +93,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_a_file_that_the_native_engine_does_not_cover_is_played_on_the_reference(
     folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level("INFO", "pz_envs")
     env = ALFWorldEnv(source=str(folder))
     _, info = env.reset(options={"index": 0})
     assert info["extra"]["engine"] == "reference"

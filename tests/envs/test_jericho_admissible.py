@@ -350,6 +350,7 @@ def test_a_killed_writer_leaves_a_sound_file(tmp_path):
 
 
 def test_a_corrupt_cache_is_renamed_and_begun_anew(tmp_path, caplog):
+    caplog.set_level("INFO", "pz_envs")
     path = tmp_path / "commands.sqlite"
     path.write_bytes(b"this was a database once " * 400)
     cache = CommandCache(path)

@@ -50,6 +50,7 @@ def assert_on_policy(chosen: TrainSettings, folder: Path) -> None:
 
 
 def test_an_engine_beside_the_learner_sleeps_while_an_adapter_is_trained(tmp_path, caplog):
+    caplog.set_level("INFO", "pz_agents.training.progress")
     slept = []
 
     class Watched(Fleet):

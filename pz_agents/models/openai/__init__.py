@@ -8,9 +8,6 @@ played and not trained on. Tokens are counted as the server counts them.
 ``generate`` serves pz's own agents. ``relay`` passes on a program's request as it was sent.
 Requests run side by side, through one ``Connection``, and each leaves a ``Record``. Whether equal
 seeds give equal samples is up to the server.
-
-A spec reads ``openai:MODEL[@URL]?tokenizer=FOLDER&timeout=60``; the options are the fields of
-``ServerSettings``.
 """
 
 from __future__ import annotations
@@ -28,22 +25,14 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 import numpy as np
-import pydantic
 
 from pz_agents._interleave import let_others_run
-from pz_agents.config import Settings
 from pz_agents.errors import FilteredError, ModelError, NoAccessError, RefusedError
-from pz_agents.models._specs import parse_name
 from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.tokenizer import ChatTokenizer
-from pz_agents.models.metering import Answered, Meter, Spending
-from pz_agents.models.openai.connection import (
-    AZURE_ADVICE,
-    Connection,
-    OutOfTokensError,
-    TooLongError,
-)
-from pz_agents.models.openai.context import ContextLength, Estimate, Trial
+from pz_agents.models.metering import Answered, Meter
+from pz_agents.models.openai.connection import Connection, OutOfTokensError, TooLongError
+from pz_agents.models.openai.context import ContextLength, Trial
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.openai.refusals import (
     NO_FILTERS,
@@ -74,8 +63,9 @@ from pz_agents.models.openai.responses import (
     read_token_limit,
     write_request,
 )
+from pz_agents.models.openai.spec import ServerSettings, parse_spec
 from pz_agents.models.openai.stopping import StopSender
-from pz_agents.models.prices import find_known_model, split_address
+from pz_agents.models.prices import Spending, find_known_model
 from pz_agents.models.protocol import (
     API_REPLY_TOKENS,
     ChatModel,
@@ -102,7 +92,6 @@ _ADAPTABLE: Mapping[str, type | tuple[type, ...]] = {
 """A program's fields that are adapted once the server refuses them, if they have these types."""
 _NO_REASONING = {"reasoning_effort": "none"}
 _ADAPTABLE_VALUES = (*_NO_REASONING.items(), ("n", 1))
-_OWN_FIELDS = frozenset({"model", "messages", "prompt", "stream", "n"})
 _NO_CHANGES = frozenset({"model", "messages", "seed", "stop", *TOKEN_LIMITS})
 """Fields that are not compared one by one. No protocol has a seed, and pz applies stops itself."""
 _THOUGHT = re.compile(r"\s*<think>\s*(?!</think>)\S")
@@ -115,44 +104,6 @@ _Result = TypeVar("_Result")
 _logger = logging.getLogger(__name__)
 
 
-class ServerSettings(Settings):
-    """Where a model is served and how to talk to it."""
-
-    tokenizer: Path | None = None
-    """Folder of the model's tokenizer; with it, token ids are sent and received."""
-    context: int | None = pydantic.Field(None, ge=64)
-    """Most tokens of prompt and reply; None: what the server tells, or the vendor lists."""
-    leave_out: str = ""
-    """Fields that are not sent, with commas between: `seed,top_p`."""
-    timeout: float = pydantic.Field(120.0, gt=0)
-    """Seconds that one try of a request may take; unless given, more for a long reply."""
-    retries: int = pydantic.Field(8, ge=0, le=20)
-    """Retries of a failed request, with growing pauses; 8 last over half a minute."""
-    concurrency: int = pydantic.Field(16, ge=1)
-    """Most open requests. Unless it is given, it starts there and adapts to the server."""
-    log_probs: Literal["raw", "processed"] = "raw"
-    """`processed` if the server's log-probs include the temperature (vLLM:
-    `--logprobs-mode processed_logprobs`). Raw ones are kept only at temperatures 0 and 1."""
-    enable_thinking: bool | None = None
-    """The chat template's switch for thoughts; None leaves it as the template has it."""
-    reasoning_effort: str | None = pydantic.Field(None, min_length=1)
-    """How long a reasoning model thinks, such as `low` or `high`; None: it is not sent."""
-    extra_body: pydantic.Json[dict[str, Any]] | None = None
-    """More fields of every request, as a JSON object. They replace pz's fields of their name."""
-    api: Literal["chat", "responses"] = "chat"
-    """Which API is called: Chat Completions, or Responses."""
-    key_env: str | None = pydantic.Field(None, pattern=r"^[A-Za-z_]\w*$")
-    """The environment variable that holds the API key. None: `OPENAI_API_KEY` at OpenAI and at
-    `OPENAI_BASE_URL`, and no key at any other server."""
-
-    @pydantic.field_validator("extra_body")
-    @classmethod
-    def _check_extra_body(cls, body: dict[str, Any] | None) -> dict[str, Any] | None:
-        if taken := sorted(_OWN_FIELDS.intersection(body or ())):
-            raise ValueError(f"`{taken[0]}` cannot be set: pz sends one request for each reply")
-        return body
-
-
 def openai_model(spec: str, *, device: str | None = None) -> OpenAIModel:
     """Return the model of a spec; nothing is sent yet, and ``device`` is the server's matter.
 
@@ -161,30 +112,6 @@ def openai_model(spec: str, *, device: str | None = None) -> OpenAIModel:
         ConfigError: the package ``openai`` is not installed.
     """
     return OpenAIModel(*parse_spec(choose_transport(spec)))
-
-
-def parse_spec(spec: str) -> tuple[str, str, ServerSettings]:
-    """Return model, URL and settings in ``openai:MODEL[@URL]?option=value``.
-
-    Raises:
-        ModelError: there is no model, a wrong URL, or an option that does not exist.
-    """
-    if "api-version=" in spec:
-        raise ModelError(f"`{spec}` has no option api-version. {AZURE_ADVICE}")
-    address, settings = parse_name(spec, ServerSettings)
-    model, url = split_address(address)
-    if not model or (model == address and re.search("@|://", model)):
-        raise ModelError(
-            f"`{spec}` names no served model. Write openai:MODEL for OpenAI's, or "
-            "openai:MODEL@http://host:port/v1"
-        )
-    return model, url, settings
-
-
-def estimate_context(spec: str) -> int:
-    """Return the ``max_context`` of a spec's model, as far as it is known without its server."""
-    name, url, settings = parse_spec(spec)
-    return Estimate(settings.context or find_known_model(name, url).context).ids
 
 
 class OpenAIModel(ChatModel):
@@ -278,10 +205,6 @@ class OpenAIModel(ChatModel):
                     raise first
         finally:
             del self._fitting.trial
-
-    def spent(self) -> Usage:
-        """Return what all requests so far have taken."""
-        return Usage(self.meter.total.prompt_tokens, self.meter.total.sampled_tokens)
 
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         """Ask for one completion a request, in order; see ``LanguageModel``.

@@ -22,7 +22,7 @@ from typing import Any
 
 from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
 from pz_agents.models.billing import Billing
-from pz_agents.models.metering import Answered, Meter, Spending
+from pz_agents.models.metering import Answered, Meter
 from pz_agents.models.openai.access import (
     OPENAI_KEY,
     Access,
@@ -52,7 +52,7 @@ from pz_agents.models.openai.replies import (
     read_usage,
 )
 from pz_agents.models.openai.responses import read_token_limit
-from pz_agents.models.prices import find_known_model
+from pz_agents.models.prices import Spending, find_known_model
 from pz_agents.models.protocol import Usage
 from pz_agents.models.records import Record
 from pz_agents.models.throttle import OVERLOADED, Throttle, Ticket

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pz_agents.models.chat.message import Message, ToolCall
-from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Spending
 from pz_agents.models.stop_texts import find_stop
 from pz_agents.types import Finish
 from pz_envs._thoughts import drop_thoughts

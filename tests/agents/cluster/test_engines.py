@@ -325,6 +325,7 @@ def test_a_run_that_plays_ahead_goes_back_to_its_checkpoint_by_itself(micro, tmp
 def test_engines_are_vllm_where_it_can_run(
     build, resources, changes, expected, monkeypatch, caplog
 ):
+    caplog.set_level("INFO", "pz_agents")
     monkeypatch.setattr("pz_agents.models.vllm.available", lambda: bool(build))
     monkeypatch.setattr("pz_agents.models.vllm.runs_on_cpu", lambda: build == "cpu")
     model = engine_model(settings("tiny", engines=1, **changes), "tiny", resources)

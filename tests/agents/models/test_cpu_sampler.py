@@ -12,6 +12,7 @@ from network_cases import IDS, NETWORKS, make_network
 from pz_agents.models import GenerateRequest, _cpu, load_model
 from pz_agents.models._trie_scores import text_states
 from pz_agents.models.network.candidates import score_whole
+from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
 
 pytest.importorskip("numba")
@@ -287,7 +288,7 @@ def test_the_switch_turns_the_sampler_off_and_refuses_other_values(monkeypatch):
 
 def test_a_cpu_without_bfloat16_instructions_warns_once(monkeypatch, caplog):
     monkeypatch.setattr(_cpu, "_has_bfloat16", lambda: False)
-    _cpu._warn_of_bfloat16.cache_clear()
+    warn_once.cache_clear()
     with caplog.at_level(logging.WARNING):
         assert [_cpu.bfloat16_is_quick(), _cpu.bfloat16_is_quick()] == [False, False]
     assert caplog.text.count("Computing in float32") == 1

@@ -10,8 +10,8 @@ import pytest
 from pz_agents.errors import LimitReachedError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.billing import Billing
-from pz_agents.models.metering import Meter, Spending
-from pz_agents.models.prices import Price, find_known_model, price_of
+from pz_agents.models.metering import Meter
+from pz_agents.models.prices import Price, Spending, find_known_model, price_of
 from pz_agents.models.records import Record
 from pz_agents.models.reservations import Amount, Reservations
 from pz_agents.training.spending import meter_run, read_bill

@@ -21,6 +21,7 @@ from pydantic import BaseModel, Field
 
 from pz_agents.models.chat import json_schemas
 from pz_agents.models.chat.lark import Rules, SpecialTokens
+from pz_envs._records.splits import warn_once
 
 BYTES = LLTokenizer("byte")
 ZOD = [*map(json.loads, Path(__file__).with_name("zod_schemas.jsonl").read_text().splitlines())]
@@ -190,6 +191,6 @@ def test_a_schema_that_would_grow_too_large_stays_as_it_is(count):
 
 
 def test_repeats_in_a_set_are_warned_of(caplog):
-    json_schemas._warn_of_repeats.cache_clear()
+    warn_once.cache_clear()
     assert accepts({"type": "array", "uniqueItems": True}, "[1, 1]")
     assert "uniqueItems" in caplog.text

@@ -32,7 +32,8 @@ from pz_agents.models.grammar import (
     can_constrain,
     check_grammar,
 )
-from pz_agents.models.openai import OpenAIModel, parse_spec
+from pz_agents.models.openai import OpenAIModel
+from pz_agents.models.openai.spec import parse_spec
 from pz_agents.models.protocol import is_trainable
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel

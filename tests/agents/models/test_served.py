@@ -209,8 +209,8 @@ def test_every_prompted_agent_counts_what_the_server_counts(agent: str) -> None:
             seed=0,
         )
     assert played.error is None
-    assert (played.prompt_tokens, played.sampled_tokens) == model.spent()
-    assert model.spent() == (100 * len(server.seen), 7 * len(server.seen))
+    assert (played.prompt_tokens, played.sampled_tokens) == model.meter.total[:2]
+    assert model.meter.total[:2] == (100 * len(server.seen), 7 * len(server.seen))
 
 
 def test_the_whole_conversation_is_sent_while_the_context_has_room_for_its_tokens() -> None:

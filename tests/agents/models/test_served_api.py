@@ -7,7 +7,7 @@ import pytest
 
 from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
-from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Spending
 from tests.support.strict_server import Refused, StrictServer, error
 
 TOOLS = [{"type": "function", "function": {"name": "add", "parameters": {"type": "object"}}}]

@@ -50,7 +50,7 @@ def test_a_thought_that_uses_all_tokens_is_an_empty_reply_and_the_limit_stays():
         completions = [ask(model), ask(model)]
     assert [(each.text, each.finish) for each in completions] == [("", "length")] * 2
     assert [body["max_tokens"] for body in server.seen] == [64, 64]
-    assert model.spent()[1] == 128
+    assert model.meter.total.sampled_tokens == 128
 
 
 @pytest.mark.parametrize("status", [413, 429])

@@ -12,10 +12,10 @@ import pytest
 
 from pz_agents.errors import ModelError, NoAccessError
 from pz_agents.models import GenerateRequest, load_model
-from pz_agents.models.openai import parse_spec
 from pz_agents.models.openai.access import choose_key_variable
 from pz_agents.models.openai.context import Estimate
 from pz_agents.models.openai.responses import read_token_limit
+from pz_agents.models.openai.spec import parse_spec
 from pz_agents.models.protocol import API_REPLY_TOKENS
 from tests.support.strict_server import CrowdedServer, Refused, StrictServer, error
 

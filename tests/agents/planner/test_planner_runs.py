@@ -232,6 +232,7 @@ class Game(TextEnv):
 
 
 def test_a_fixed_game_of_costs_is_solved_in_its_kept_graph(tmp_path, caplog, seed, expect):
+    caplog.set_level("INFO", "pz_agents")
     (tmp_path / "game.py").write_text(COSTS)
     values = {"env": f"{tmp_path}/game.py:Game", "steps": 2, "updates": 1, "verdict_episodes": 0}
     first, last = run(tmp_path / "run", **values, eval_episodes=2, seed=seed)

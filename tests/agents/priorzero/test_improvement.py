@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import find_trainer
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.ppo.trials import Trials
 from pz_agents.priorzero.replay_view import ReplayView
@@ -32,7 +32,7 @@ LINE, COUNTDOWN = "pz/NumberLine-v0", "pz/Countdown-v0"
 
 
 def start(settings, folder, **parts):
-    return closing(load_trainer(settings.algorithm)(settings, folder, None, **parts))
+    return closing(find_trainer(settings)(settings, folder, None, **parts))
 
 
 def take_steps(trainer, first=1, last=0):

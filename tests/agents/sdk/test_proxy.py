@@ -24,6 +24,7 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import check_agent, load_agent, needs_model
+from pz_agents.sdk.exchanges import policy_calls
 from pz_agents.sdk.proxy import RecordingProxy
 from pz_agents.sdk.recording import all_samples, recorded_action
 from pz_agents.types import Trajectory
@@ -93,9 +94,9 @@ def test_calls_are_told_apart_by_their_session(
         client = openai.OpenAI(base_url=recording.url, api_key="whatever", max_retries=0)
         for _ in range(number + 1):
             client.chat.completions.create(model="micro", messages=MESSAGES, max_tokens=4)
-    calls = [recording.take() for recording in recordings]
+    calls = [policy_calls(recording._take_exchanges()) for recording in recordings]
     assert [len(each) for each in calls] == [1, 2]
-    assert [len(recording.take()) for recording in recordings] == [0, 0]
+    assert [len(policy_calls(recording._take_exchanges())) for recording in recordings] == [0, 0]
     call = calls[0][0]
     assert call.prompt_ids.tolist() == model.render(MESSAGES).tolist()
     [score] = model.score(call.prompt_ids, [call.completion.token_ids])
@@ -109,7 +110,7 @@ def test_the_key_alone_names_the_session_and_a_closed_one_is_refused(
     base = recording.url.replace(f"/s/{recording.key}", "")
     client = openai.OpenAI(base_url=base, api_key=recording.key, max_retries=0)
     client.completions.create(model="micro", prompt="x", max_tokens=2)
-    assert len(recording.take()) == 1
+    assert len(policy_calls(recording._take_exchanges())) == 1
     recording.close()
     for key in (recording.key, "none"):
         with pytest.raises(openai.AuthenticationError):
@@ -124,7 +125,9 @@ def test_a_turns_seed_decides_its_samples(proxy: RecordingProxy) -> None:
         recording.begin(seed)
         for _ in range(2):
             client.chat.completions.create(model="micro", messages=MESSAGES, max_tokens=6)
-        return [call.completion.token_ids.tolist() for call in recording.take()]
+        return [
+            call.completion.token_ids.tolist() for call in policy_calls(recording._take_exchanges())
+        ]
 
     first, other, again = turn(1), turn(2), turn(1)
     assert first == again

@@ -14,8 +14,15 @@ import numpy as np
 import pytest
 
 from pz_agents.errors import ModelError
-from pz_agents.search import Expansion, Leaves, Planner, Roots, SearchSettings, visit_policy
-from pz_agents.search.mcts import halving_table
+from pz_agents.search.mcts import (
+    Expansion,
+    Leaves,
+    Planner,
+    Roots,
+    SearchSettings,
+    halving_table,
+    visit_policy,
+)
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 

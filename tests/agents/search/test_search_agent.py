@@ -12,12 +12,11 @@ import pytest
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import Episode, Turn, check_agent
-from pz_agents.search import (
-    MctsAgent,
+from pz_agents.search.agent import MctsAgent, SimulatorModel
+from pz_agents.search.mcts import (
     Planner,
     PriorSettings,
     SearchSettings,
-    SimulatorModel,
     add_noise,
     mix_prior,
     root_statistics,

@@ -13,12 +13,12 @@ from openai.types.responses import ResponseInputItemParam, ToolParam
 
 from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
-from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Spending
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
 from pz_agents.serving import ModelServer
-from pz_agents.serving.messages import _warn_of_loss
+from pz_envs._records.splits import warn_once
 from tests.support.strict_server import Refused, StrictServer, error
 
 QUESTION = [{"role": "user", "content": "Go."}]
@@ -179,7 +179,7 @@ def test_responses_reach_such_a_model_without_a_translation():
 
 
 def test_what_messages_cannot_pass_on_is_named_once_and_a_failed_call_says_so(caplog):
-    _warn_of_loss.cache_clear()
+    warn_once.cache_clear()
     hint = {"cache_control": {"type": "ephemeral"}}
     result = {"type": "tool_result", "tool_use_id": "1", "content": "no door", "is_error": True}
     call = {"type": "tool_use", "id": "1", "name": "act", "input": {}}

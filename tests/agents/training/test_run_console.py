@@ -38,6 +38,7 @@ def test_clipped_values_are_reported_once(caplog):
 
 
 def test_dapo_with_a_reward_function_plays_one_round(tmp_path, caplog):
+    caplog.set_level("INFO", "pz_agents")
     (tmp_path / "pay.py").write_text(
         "def pay(completions, **_):\n    return [n % 2 for n in range(len(completions))]\n"
     )

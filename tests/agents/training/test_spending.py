@@ -176,7 +176,7 @@ def test_a_model_that_was_loaded_before_is_billed_to_each_run_that_asks_it(tmp_p
                 ask(model, 0)
         ask(model, 0)
     assert [read_bill(tmp_path / run).usd() for run in "ab"] == [0.01, 0.01]
-    assert model.spent().prompt_tokens == 3000
+    assert model.meter.total.prompt_tokens == 3000
 
 
 def test_a_limit_needs_a_price_and_a_number(tmp_path):

@@ -84,6 +84,7 @@ def test_a_text_is_encoded_once_for_each_set_of_weights(cache, monkeypatch):
 
 
 def test_a_damaged_cache_is_reported_and_left_out(cache, caplog):
+    caplog.set_level("INFO", "pz_agents")
     first = TextEncoder("tiny")(PAIRS)
     [file] = cache.iterdir()
     file.write_bytes(b"no database" * 100)
