@@ -43,8 +43,7 @@ def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterat
     """Yield a line on what API models have billed for ``jobs``, in this and in earlier runs."""
     billed = []
     for job in {job.id: job for job in jobs if job.spec.trains or api_models(job.spec)}.values():
-        folder, price = store.cell_folder(runs, job.id), price_of(job.spec.model, matrix.prices)
-        billed += list_bills(folder, job.spec, price, matrix.prices)
+        billed += list_bills(store.cell_folder(runs, job.id), job.spec, matrix.prices)
     if billed:
         total = sum_spending(spending for spending, _ in billed)
         usd = sum_usd(billed)

@@ -83,7 +83,8 @@ def measure_selection(
         refuse_jobs(cells, fetch_models(wanted, weights=True))
         owed = runner.first_owed(cells, limit)
         on_cpu = not node.devices and any(cell.need.gpus for cell in owed)
-        may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_price, on_cpu=on_cpu)
+        gpu_hour = 0.0 if on_cpu else gpu_price
+        may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_hour)
         warn(notes.list_warnings(cells))
         warn(notes.list_reused_programs(cells))
         if runtime is not None:
@@ -91,7 +92,7 @@ def measure_selection(
         new = [(job.spec, job.outline, job.parts) for job in counted if owed and job.outline]
         with reserve_ids(runs, new), _list_in_suite(runs, selection, cells, others):
             if owed:
-                allowance = _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price)
+                allowance = _allow(runs, matrix, owed, counted, gpu_hour)
                 with status.show_run(console, runs) as view:
                     runner.run_jobs(
                         runs,

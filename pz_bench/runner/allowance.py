@@ -52,11 +52,12 @@ def api_models(spec: CellSpec) -> list[str]:
 
 
 def list_bills(
-    folder: Path, spec: CellSpec, price: Price | None, prices: Mapping[str, Price]
+    folder: Path, spec: CellSpec, prices: Mapping[str, Price]
 ) -> list[tuple[Spending, Price | None]]:
-    """Return what each API model has billed for a cell, with its price; see ``sum_bills``."""
+    """Return what each API model has billed for a cell, with its price."""
+    bills = [(read_spending(folder), price_of(spec.model, prices))]
     others = {drop_transport(m): read_spending(folder, m) for m in other_api_models(spec)}
-    bills = [(read_spending(folder), price), *((s, price_of(m, prices)) for m, s in others.items())]
+    bills += [(spending, price_of(model, prices)) for model, spending in others.items()]
     training = read_bill(folder / store.TRAIN).list_costs(prices)
     return [*training, *((spending, rate) for spending, rate in bills if spending)]
 
@@ -66,11 +67,9 @@ def describe_stop(unit: str, limit: float) -> str:
     return f"the study has reached its limit of {limit:,.4g} {unit}; raise the limit to go on"
 
 
-def sum_bills(
-    folder: Path, spec: CellSpec, price: Price | None, prices: Mapping[str, Price]
-) -> dict[str, float]:
-    """Return all that APIs have billed for a cell, by unit; ``price`` is that of its own model."""
-    bills = list_bills(folder, spec, price, prices)
+def sum_bills(folder: Path, spec: CellSpec, prices: Mapping[str, Price]) -> dict[str, float]:
+    """Return all that APIs have billed for a cell, by unit."""
+    bills = list_bills(folder, spec, prices)
     return {
         "usd": math.fsum(rate.usd(spending) for spending, rate in bills if rate),
         "tokens": sum(spending.prompt_tokens + spending.sampled_tokens for spending, _ in bills),
@@ -149,9 +148,7 @@ class Allowance:
         with contextlib.suppress(PzError):  # it has not begun, or `--fresh` is deleting it
             if cell_id not in self._specs:
                 self._specs[cell_id] = store.read_cell(folder).spec
-            spec = self._specs[cell_id]
-            price = price_of(spec.model, self.prices)
-            self.bills[cell_id] = sum_bills(folder, spec, price, self.prices)
+            self.bills[cell_id] = sum_bills(folder, self._specs[cell_id], self.prices)
 
 
 def read_allowance(folder: Path) -> Allowance | None:

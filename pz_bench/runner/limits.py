@@ -1,12 +1,10 @@
 """What cells cost, and what a matrix may spend as a whole.
 
-A done cell costs what its files say: tokens at the model's price, or GPU hours. A running cell
-costs its estimate, or what it has spent if that is more. A cell is started only while all of that
-and its own estimate fit the limits of the matrix. Time has no estimate, so a cell starts while any
-hours, and any dollars for its GPUs, are left. Running cells are stopped as soon as what was really
-spent reaches a limit; they keep their episodes and stay pending.
-Cells of API models check dollars and tokens before every request (``allowance.py``). They need no
-estimate of these, which may be a hundred times too high, and start while anything is left.
+A cell costs what its files say: tokens at the model's price, or GPU hours. It starts while anything
+is left of each limit that it draws on. Running cells are stopped as soon as what was really spent
+passes a limit; they keep their episodes and stay pending. Cells of API models also check dollars
+and tokens before every request (``allowance.py``).
+
 Cells that other commands measure in the same store count like the command's own.
 """
 
@@ -21,15 +19,11 @@ from typing import NamedTuple
 import pydantic
 
 from pz_agents.config import Settings
-from pz_agents.learner.workload import USED_TURNS
 from pz_agents.models.prices import Price, Spending, price_of
 from pz_agents.training.spending import check_priced
 from pz_bench import store
-from pz_bench.cell import CellSpec
 from pz_bench.runner.allowance import UNITS, api_models, describe_stop, sum_bills
-from pz_bench.runner.estimates import Estimate, estimate
-from pz_bench.runner.job import Job, Need
-from pz_bench.runner.protocol_tokens import estimate_tokens
+from pz_bench.runner.job import Job
 from pz_bench.store.sharing import Ledger, read_claim_seconds
 from pz_bench.store.spending import read_spending
 from pz_envs.errors import ConfigError
@@ -62,41 +56,18 @@ class Cost(NamedTuple):
     hours: float = 0.0
 
 
-def expected(spec: CellSpec, guess: Estimate, price: Price | None) -> Cost:
-    """Return a cell's estimate, without time; a priced model reads its whole context each turn."""
-    turns = max(1.0, USED_TURNS * spec._most_turns)
-    reads, writes = guess.prompt_tokens, guess.sampled_tokens
-    if estimate_tokens(spec):  # each prompt is counted whole already
-        turns = spec.max_turns
-    elif price is not None:
-        # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
-        reads = guess.billed_prompt_tokens or (reads + writes) * (turns + 1) / 2
-    reads = reads if spec.model else 0.0
-    usd = 0.0 if price is None else (reads * price.read + writes * price.write) / 1e6
-    return Cost(usd, reads + writes, spec.episodes * turns)
-
-
-def spent(
-    runs: Path,
-    job: Job,
-    guess: Estimate,
-    price: Price | None,
-    gpu_price: float,
-    prices: Mapping[str, Price] = {},
-) -> Cost:
+def spent(runs: Path, job: Job, prices: Mapping[str, Price], gpu_price: float) -> Cost:
     """Return what a cell has spent by its files; nothing where there are none.
 
-    Of a model behind a server that is what was asked of it, for unfinished episodes too.
-    A program's other models, and the API models of a training, count with their ``prices``.
+    Of a model behind a server that is what was asked of it, for unfinished episodes too. A
+    program's other models, and the API models of a training, count too.
     """
-    cost = _read_unbilled(runs, job, guess, price, gpu_price)
-    billed = sum_bills(store.cell_folder(runs, job.id), job.spec, price, prices)
+    cost = _read_unbilled(runs, job, prices, gpu_price)
+    billed = sum_bills(store.cell_folder(runs, job.id), job.spec, prices)
     return cost._replace(usd=cost.usd + billed["usd"], tokens=cost.tokens + billed["tokens"])
 
 
-def _read_unbilled(
-    runs: Path, job: Job, guess: Estimate, price: Price | None, gpu_price: float
-) -> Cost:
+def _read_unbilled(runs: Path, job: Job, prices: Mapping[str, Price], gpu_price: float) -> Cost:
     """Return the part of ``spent`` that no API has billed."""
     folder = store.cell_folder(runs, job.id)
     if not (folder / store.CELL).exists():
@@ -108,8 +79,9 @@ def _read_unbilled(
     cell = store.read_cell(folder)
     running = job.seconds if job.state == "running" else 0.0
     is_recorded = cell.gpu_seconds is not None and job.need.gpus
-    gpu_seconds = (cell.gpu_seconds or 0.0) if is_recorded else guess.gpus * cell.seconds
-    gpu_hours = (gpu_seconds + guess.gpus * running) / 3600
+    gpu_seconds = (cell.gpu_seconds or 0.0) if is_recorded else job.need.gpus * cell.seconds
+    gpu_hours = (gpu_seconds + job.need.gpus * running) / 3600
+    price = price_of(job.spec.model, prices)
     usd = gpu_hours * gpu_price if price is None else price.usd(counted)
     tokens = float(counted.prompt_tokens + counted.sampled_tokens)
     return Cost(usd, tokens, float(finished.turns), (cell.seconds + running) / 3600)
@@ -119,10 +91,8 @@ def find_left(
     runs: Path, jobs: Sequence[Job], limits: Limits, prices: Mapping[str, Price], gpu_price: float
 ) -> dict[str, float]:
     """Return the limited dollars and tokens, less what ``jobs`` have spent outside any API."""
-    costs = [
-        _read_unbilled(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price)
-        for job in {job.id: job for job in jobs if not job.fresh}.values()
-    ]
+    kept = {job.id: job for job in jobs if not job.fresh}
+    costs = [_read_unbilled(runs, job, prices, gpu_price) for job in kept.values()]
     return {
         unit: limit * _SLACK - math.fsum(getattr(cost, unit) for cost in costs)
         for unit in UNITS
@@ -131,12 +101,7 @@ def find_left(
 
 
 def gate(
-    runs: Path,
-    jobs: Sequence[Job],
-    limits: Limits,
-    prices: Mapping[str, Price],
-    gpu_price: float,
-    on_cpu: bool = False,
+    runs: Path, jobs: Sequence[Job], limits: Limits, prices: Mapping[str, Price], gpu_price: float
 ) -> Callable[[Job], str | None]:
     """Return a function that says why a job of ``jobs`` may not be started, or go on, else None.
 
@@ -149,7 +114,6 @@ def gate(
         limits: of all of them together.
         prices: of models, by glob.
         gpu_price: dollars for one GPU and one hour.
-        on_cpu: the machine has no GPU, so cells that would take one cost no GPU hours.
 
     Raises:
         ConfigError: dollars are limited, and a model behind a server has no price. If that is
@@ -157,20 +121,10 @@ def gate(
     """
     wanted = {name: most for name, most in limits.model_dump().items() if most is not None}
     unpriced = _list_unpriced(jobs, prices) if "usd" in wanted else {}
-    costs: dict[str, Cost] = {}  # by job; of those that run, what it will be if that is more
+    costs: dict[str, Cost] = {}
     by_id = {job.id: job for job in jobs}
     active = set(by_id)  # their cost may have changed since it was read
     ledger = Ledger(runs)
-
-    def cost(job: Job, *, estimated: bool) -> Cost:
-        """Return what a job has taken; if ``estimated``, its estimate where that is more."""
-        guess = estimate(job.spec, need=Need() if on_cpu else job.need)
-        price = price_of(job.spec.model, prices)
-        so_far = spent(runs, job, guess, price, gpu_price, prices)
-        if not estimated or (job.spec.trains and not job.trains):  # the costly part is over
-            return so_far
-        most = Cost(*map(max, so_far, expected(job.spec, guess, price)))
-        return most._replace(usd=so_far.usd, tokens=so_far.tokens) if _is_metered(job) else most
 
     def may_not(job: Job) -> str | None:
         if not wanted:
@@ -182,23 +136,14 @@ def gate(
         active.update(ledger.read_changed() & by_id.keys())
         for name in list(active):
             other = job if name == job.id else _as_claimed(runs, by_id[name])
-            costs[name] = cost(other, estimated=other.state == "running" and not running)
+            costs[name] = spent(runs, other, prices, gpu_price)
             if other.state != "running":
                 active.remove(name)
-        total = costs if running else {**costs, job.id: cost(job, estimated=True)}
-        pays_gpus = job.need.gpus * gpu_price > 0 and not on_cpu
         for unit, limit in wanted.items():
-            amount = math.fsum(getattr(part, unit) for part in total.values())
-            is_over = amount > limit * _SLACK
-            is_used_up = amount >= limit and _spends_as_it_runs(job, unit, prices, pays_gpus)
-            if is_over if running else is_used_up:
+            amount = math.fsum(getattr(cost, unit) for cost in costs.values())
+            is_used_up = amount >= limit and not running and _draws_on(job, unit, prices, gpu_price)
+            if is_used_up or amount > limit * _SLACK:
                 return describe_stop(unit, limit)
-            if is_over:
-                return (
-                    f"with this cell, estimated for max_turns={job.spec.max_turns}, the study "
-                    f"would have taken about {amount:,.4g} of {limit:,.4g} {unit}; raise the limit "
-                    "to go on"
-                )
         if not running:
             active.add(job.id)
         return None
@@ -206,18 +151,12 @@ def gate(
     return may_not
 
 
-def _is_metered(job: Job) -> bool:
-    """Return whether a cell's model is behind an API, whose requests are checked one by one."""
-    return job.spec.model in api_models(job.spec)
-
-
-def _spends_as_it_runs(job: Job, unit: str, prices: Mapping[str, Price], pays_gpus: bool) -> bool:
-    """Return whether a cell takes some of ``unit`` that no estimate holds back for it."""
-    if unit == "hours" or (unit == "usd" and pays_gpus):
-        return True
+def _draws_on(job: Job, unit: str, prices: Mapping[str, Price], gpu_price: float) -> bool:
+    """Return whether a cell's own model or GPUs take any of ``unit``."""
+    if unit != "usd":
+        return unit != "tokens" or job.spec.model is not None
     price = price_of(job.spec.model, prices)
-    is_priced = price is not None and price.read + price.write > 0
-    return _is_metered(job) and (unit == "tokens" or (unit == "usd" and is_priced))
+    return job.need.gpus * gpu_price > 0 if price is None else price.read + price.write > 0
 
 
 def _as_claimed(runs: Path, job: Job) -> Job:

@@ -4,36 +4,31 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from pz_agents.config.differences import spell_setting
 from pz_agents.config.origins import flatten_settings
-from pz_agents.learner.memory import PromptTokens, size_text
-from pz_agents.models.metering import sum_spending
+from pz_agents.learner.memory import size_text
+from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.models.prices import Price, price_of, without_address
 from pz_agents.training.progress import format_seconds
 from pz_bench import store
-from pz_bench.cell import CellSpec
+from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.bill_range import BILL_ASSUMPTIONS, FURTHER_TOKENS
 from pz_bench.runner.downloads import list_models
 from pz_bench.runner.estimates import (
+    ASSUMPTIONS,
     Disk,
-    Estimate,
-    assumptions,
     disk_use,
-    estimate,
-    estimate_learning_usd,
-    estimate_prior_usd,
-    find_prompt_tokens,
+    estimate_bill,
     list_models_to_build,
     sister_key,
 )
 from pz_bench.runner.job import Job
-from pz_bench.runner.limits import expected
-from pz_bench.runner.node import Node
+from pz_bench.runner.node import Node, model_of
 from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
 from pz_bench.runner.refusals import explain_refusal
 from pz_bench.texttable import count
@@ -50,35 +45,37 @@ _MOST_LISTED = 20
 class Line:
     """One cell of the plan.
 
+    ``bill`` has the tokens of a model that is served or has a ``price``; of a range, its upper end.
     ``hours`` is the mean time of its finished seeds; None without any. ``unpriced`` are its API
     models that have no price.
     """
 
     job: Job
-    estimate: Estimate
-    price: Price | None = None
-    hours: float | None = None
-    served_usd: float = 0.0
-    unpriced: Sequence[str] = ()
-    is_refused: bool = False
+    bill: Spending
+    price: Price | None
+    hours: float | None
+    unpriced: Sequence[str]
+    is_refused: bool
+
+    @property
+    def tokens(self) -> int:
+        """The tokens that are read and written for ``bill``."""
+        return self.bill.prompt_tokens + self.bill.sampled_tokens
 
     @property
     def gpu_hours(self) -> float:
         """Its GPUs times its measured hours; 0 without these."""
-        return self.estimate.gpus * (self.hours or 0.0)
+        return self.job.need.gpus * (self.hours or 0.0)
 
     def usd(self, gpu_price: float) -> float:
         """Return what the cell is estimated to cost, in dollars; of a range, its upper end."""
-        if self.price is None:
-            return self.gpu_hours * gpu_price + self.served_usd
-        if self.job.bill:
-            return self.price.usd(self.job.bill.high) + self.served_usd
-        return expected(_shorten(self.job), self.estimate, self.price).usd + self.served_usd
+        billed = self.price.usd(self.bill) if self.price else 0.0
+        return billed if self.price and self.job.spec.model else billed + self.gpu_hours * gpu_price
 
     def least_usd(self, gpu_price: float) -> float:
         """Return the lower end of the cell's range; without a range, its estimate."""
         if self.job.bill and self.price:
-            return self.price.usd(self.job.bill.low) + self.served_usd
+            return self.price.usd(self.job.bill.low)
         return self.usd(gpu_price)
 
 
@@ -89,36 +86,27 @@ def _shorten(job: Job) -> CellSpec:
     return job.spec.model_copy(update={"max_turns": job.longest})
 
 
-def _estimate(job: Job, prompts: PromptTokens | None) -> Estimate:
-    """Return a job's estimate; an API model's tokens are those that it bills at the turn limit."""
-    guess = estimate(_shorten(job), job.need, prompts, job.prompts)
-    if job.bill is None:
-        return guess
-    high = job.bill.high
-    return replace(guess, prompt_tokens=high.prompt_tokens, sampled_tokens=high.sampled_tokens)
-
-
 def lines(jobs: Sequence[Job], prices: Mapping[str, Price]) -> list[Line]:
     """Return the plan's lines in the order of ``jobs``; ``prices`` are those of a matrix."""
     times: dict[str, list[float]] = {}
     for job in jobs:
         if job.measured_seconds > 0:
             times.setdefault(sister_key(job.spec), []).append(job.measured_seconds)
-    prompts = {job.id: find_prompt_tokens(job) for job in jobs}
     hours = {key: sum(seconds) / len(seconds) / 3600 for key, seconds in times.items()}
-    return [
-        Line(
-            job,
-            _estimate(job, prompts.get(job.source or job.id)),
-            price_of(job.spec.model, prices),
-            hours.get(sister_key(job.spec)),
-            estimate_prior_usd(_shorten(job), prices, job.prompts)
-            + estimate_learning_usd(_shorten(job), prices),
-            unpriced=_list_unpriced(job, prices),
-            is_refused=job.state == "not_run" and explain_refusal(job.spec) is not None,
-        )
-        for job in jobs
-    ]
+    return [_make_line(job, prices, hours.get(sister_key(job.spec))) for job in jobs]
+
+
+def _make_line(job: Job, prices: Mapping[str, Price], hours: float | None) -> Line:
+    spec = job.spec
+    model = model_of(spec, training_settings(spec) if spec.is_trained else None) or ""
+    is_served = model.startswith("openai:")
+    # A local prior is never billed, whichever price matches its name.
+    price = price_of(model, prices) if is_served or spec.model else None
+    is_refused = job.state == "not_run" and explain_refusal(spec) is not None
+    bill = Spending()
+    if (is_served or price) and not is_refused:
+        bill = job.bill.high if job.bill else estimate_bill(_shorten(job), job.prompts)
+    return Line(job, bill, price, hours, _list_unpriced(job, prices), is_refused)
 
 
 def _list_unpriced(job: Job, prices: Mapping[str, Price]) -> list[str]:
@@ -137,22 +125,21 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         runs: the store.
     """
     cells = [line for line in found if not line.job.source]
-    on_gpus = any(line.estimate.gpus for line in cells)
+    on_gpus = any(line.job.need.gpus for line in cells)
     layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>7}"
     layout += " {7:>5} {8:>7} {9:>9} {10:>9}  {6}" if on_gpus else "  {6}"
     heads = ["cell", "state", "episodes", "tokens", "GPUs", "time", "what"]
     rows = [layout.format(*heads, "ranks", "engines", "a rank", "disk")]
     names = _name_cells([line.job for line in cells])
     for line in cells:
-        spec, guess = line.job.spec, line.estimate
-        tokens = 0 if line.is_refused else guess.prompt_tokens + guess.sampled_tokens
+        spec = line.job.spec
         rows.append(
             layout.format(
                 line.job.id,
                 store._state_name(line.job.state),
                 f"{spec.episodes} x {spec.max_turns}",
-                _count_text(tokens) if tokens else "-",
-                guess.gpus or "-",
+                _count_text(line.tokens),
+                line.job.need.gpus or "-",
                 "?" if line.hours is None else format_seconds(3600 * line.hours),
                 names[line.job.id],
                 *_node_texts(line),
@@ -165,11 +152,11 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     further = f", with {count(evaluations, 'further evaluation')}" if evaluations else ""
     refused = sum(line.is_refused for line in cells)
     possible = " and can run" if refused else ""
+    tokens = f" and about {_count_text(sums['tokens'])} billed tokens" * bool(sums["tokens"])
     rows.append(
         f"{owed} of {len(cells)} cells are pending; "
         f"all {sums['cells']} that are not done{possible}{further}: "
-        f"at most {sums['turns']:,} turns and about {_count_text(sums['tokens'])} tokens of "
-        f"evaluation, {_cost_text(sums)}"
+        f"at most {sums['turns']:,} turns of evaluation{tokens}, {_cost_text(sums)}"
     )
     rows += _describe_time(sums)
     rows += _describe_range(cells)
@@ -186,14 +173,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         )
         if sums["peak_bytes"] > store.free_bytes(runs):
             rows.append(f"warning: {runs} has too little room; name a larger disk with --runs")
-    if spread := sum(line.job.trains and line.estimate.gpus > 1 for line in cells):
-        rows.append(f"{spread} cells train on several GPUs and are then evaluated on one")
     plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
-    if slow := [plan for plan in plans if not plan.settings.engines and not plan.settings.choose]:
-        rows.append(
-            f"{len(slow)} cells sample with transformers. "
-            "For vLLM, give their algorithms `train.engines` in the matrix's `adjust`"
-        )
     if short := [plan.longest_row for plan in plans if not plan.fits_every_row]:
         rows.append(
             f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
@@ -201,8 +181,8 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         )
     if any(estimate_tokens(line.job.spec) for line in cells):
         table = _sum_by_family(cells) if len(cells) > _MOST_LISTED else table
-        return "\n".join([*table, PROTOCOL_ASSUMPTIONS, *rows])
-    return "\n".join([*rows, *_describe_prompts(cells), _describe_assumptions(found), *table])
+        return "\n".join([*table, *_list_assumptions(found), *rows])
+    return "\n".join([*rows, *_describe_prompts(cells), *_list_assumptions(found), *table])
 
 
 def _name_cells(jobs: Sequence[Job]) -> dict[str, str]:
@@ -286,12 +266,13 @@ def _describe_prompts(cells: Sequence[Line]) -> list[str]:
     return [f"tokens of a prompt, from the first turns of one episode: {games}"] if games else []
 
 
-def _describe_assumptions(plan: Sequence[Line]) -> str:
-    if plan and all(line.job.bill for line in plan):
-        return BILL_ASSUMPTIONS
-    rehearsed = any(line.job.rehearsal for line in plan)
-    measured = any(line.job.prompts for line in plan)
-    return assumptions(rehearsed, measured=measured)
+def _list_assumptions(plan: Sequence[Line]) -> list[str]:
+    def describe(job: Job) -> str:
+        if estimate_tokens(job.spec):
+            return PROTOCOL_ASSUMPTIONS
+        return BILL_ASSUMPTIONS if job.bill else ASSUMPTIONS
+
+    return list(dict.fromkeys(describe(line.job) for line in plan if line.tokens))
 
 
 def _sum_by_family(cells: Sequence[Line]) -> list[str]:
@@ -304,7 +285,7 @@ def _sum_by_family(cells: Sequence[Line]) -> list[str]:
     rows = [layout.format("cells", "pending", "tokens", "what")]
     for name, group in groups.items():
         pending = sum(line.job.state == "owed" for line in group)
-        tokens = sum(line.estimate.prompt_tokens + line.estimate.sampled_tokens for line in group)
+        tokens = sum(line.tokens for line in group)
         rows.append(layout.format(len(group), pending, _count_text(tokens), name))
     return [*rows, "--json lists every cell."]
 
@@ -338,9 +319,9 @@ def as_data(found: Sequence[Line], gpu_price: float, node: Node) -> dict[str, An
             "seed": line.job.spec.seed,
             "episodes": line.job.spec.episodes,
             "max_turns": line.job.spec.max_turns,
-            "prompt_tokens": round(line.estimate.prompt_tokens),
-            "sampled_tokens": round(line.estimate.sampled_tokens),
-            "gpus": line.estimate.gpus,
+            "prompt_tokens": line.bill.prompt_tokens,
+            "sampled_tokens": line.bill.sampled_tokens,
+            "gpus": line.job.need.gpus,
             "hours": line.hours,
             "usd": round(line.usd(gpu_price), 6),
             "least_usd": round(line.least_usd(gpu_price), 6),
@@ -357,12 +338,11 @@ def as_data(found: Sequence[Line], gpu_price: float, node: Node) -> dict[str, An
         for line in found
     ]
     left = _sum_unfinished(found, gpu_price, node)
-    return {"cells": cells, "left": left, "assumptions": _describe_assumptions(found)}
+    return {"cells": cells, "left": left, "assumptions": " ".join(_list_assumptions(found))}
 
 
 def _sum_unfinished(plan: Sequence[Line], gpu_price: float, node: Node) -> Mapping[str, Any]:
     left = [line for line in plan if line.job.state != "done" and not line.is_refused]
-    guesses = [line.estimate for line in left]
     untimed = [line for line in left if line.hours is None]
     disk = _sum_disk([line.job for line in left if line.job.trains and line.job.fits], node)
     return {
@@ -371,11 +351,11 @@ def _sum_unfinished(plan: Sequence[Line], gpu_price: float, node: Node) -> Mappi
         "peak_bytes": disk.peak,
         "kept_bytes": disk.kept,
         "turns": sum(line.job.spec.episodes * _shorten(line.job).max_turns for line in left),
-        "tokens": sum(guess.prompt_tokens + guess.sampled_tokens for guess in guesses),
+        "tokens": sum(line.tokens for line in left),
         "hours": sum(line.hours or 0.0 for line in left),
         "gpu_hours": sum(line.gpu_hours for line in left),
         "untimed": len(untimed),
-        "untimed_on_gpus": sum(line.estimate.gpus > 0 for line in untimed),
+        "untimed_on_gpus": sum(line.job.need.gpus > 0 for line in untimed),
         "models_to_build": list_models_to_build([line.job.spec for line in left]),
         "usd": sum(line.usd(gpu_price) for line in left),
         "least_usd": sum(line.least_usd(gpu_price) for line in left),
@@ -398,4 +378,4 @@ def _count_text(number: float) -> str:
     for unit, size in (("B", 1e9), ("M", 1e6), ("k", 1e3)):
         if number >= size:
             return f"{number / size:.3g}{unit}"
-    return f"{number:.0f}"
+    return f"{number:.0f}" if number else "-"

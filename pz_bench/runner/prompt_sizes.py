@@ -84,12 +84,9 @@ def _is_billed(spec: CellSpec) -> bool:
 
 
 def _needs_probe(spec: CellSpec) -> bool:
-    """Return whether a cell has an API model, or a game whose turn limit says little."""
-    row = catalog.find(spec.env)
-    if spec.protocol or missing_for(row, spec.env_kwargs):
-        return False
-    is_users = row.family not in catalog.families()
-    return bool(api_models(spec)) or (is_users and spec.max_turns > 1)
+    """Return whether a cell has an API model, and pz's own way to play a game that is here."""
+    is_here = not missing_for(catalog.find(spec.env), spec.env_kwargs)
+    return bool(api_models(spec)) and is_here and not spec.protocol
 
 
 def measure_prompts(jobs: Sequence[Job]) -> None:

@@ -15,7 +15,7 @@ from pz_bench import runner, store
 from pz_bench.cell import CellSpec, cell_id
 from pz_bench.cli import main
 from pz_bench.runner import Job, limits
-from pz_bench.runner.estimates import estimate
+from pz_bench.runner.estimates import OBSERVATION_TOKENS, estimate_bill
 from pz_bench.runner.limits import Limits
 from pz_bench.runner.node import need_of
 from pz_envs.errors import ConfigError
@@ -72,7 +72,7 @@ def test_the_command_line_s_price_wins_over_the_matrix_s_of_the_same_glob(tmp_pa
 def test_a_cell_has_spent_the_tokens_of_its_episodes_at_their_price(tmp_path, make_cell):
     job = keep(tmp_path, make_cell("zeroshot", COUNTDOWN, [1, 0], model=API, tokens=1000))
     price = Price(read=2.0, write=10.0)
-    found = limits.spent(tmp_path, job, estimate(job.spec), price, gpu_price=0.0)
+    found = limits.spent(tmp_path, job, {"gpt-*": price}, gpu_price=0.0)
     # Two episodes of 10,000 prompt and 1,000 sampled tokens, four turns each; half an hour.
     assert found.usd == pytest.approx(20_000 * 2e-6 + 2_000 * 10e-6)
     assert (found.tokens, found.steps, found.hours) == (22_000, 8, 0.5)
@@ -80,12 +80,10 @@ def test_a_cell_has_spent_the_tokens_of_its_episodes_at_their_price(tmp_path, ma
 
 def test_a_priced_model_reads_its_whole_context_every_turn():
     spec = CellSpec(algorithm="zeroshot", env=COUNTDOWN, model=API, episodes=1, max_turns=8)
-    guess = estimate(spec)
-    price = Price(read=1e6, write=0.0)
-    once, again = guess.prompt_tokens, guess.sampled_tokens
+    bill = estimate_bill(spec)
+    added = 4 * OBSERVATION_TOKENS + bill.sampled_tokens
     # Half of 8 turns: contexts of 1, 2, 3, 4 quarters of all that is ever added.
-    expected = limits.expected(spec, guess, price)
-    assert expected.usd == pytest.approx((once + again) * (1 + 2 + 3 + 4) / 4)
+    assert bill.prompt_tokens == pytest.approx(added * (1 + 2 + 3 + 4) / 4, abs=2)
 
 
 def job_on_gpus(seed=0):
@@ -100,14 +98,14 @@ def test_a_finished_cell_costs_the_gpu_hours_that_it_had(tmp_path, gpus, usd):
     job = job_on_gpus()
     folder = store.create_cell(tmp_path, job.spec, job.parts)
     store.finish_cell(folder, "done", seconds=3600.0, gpus=gpus)
-    assert limits.spent(tmp_path, job, estimate(job.spec), None, 2.5).usd == usd
+    assert limits.spent(tmp_path, job, {}, 2.5).usd == usd
 
 
-@pytest.mark.parametrize("on_cpu", [False, True])
-def test_a_dollar_limit_does_not_stop_a_cell_that_runs_on_a_cpu(tmp_path, on_cpu):
+@pytest.mark.parametrize("gpu_price", [0.0, 2.5])
+def test_a_dollar_limit_does_not_stop_a_cell_that_pays_for_no_gpu(tmp_path, gpu_price):
     job = job_on_gpus()
-    may_not = limits.gate(tmp_path, [job], Limits(usd=0), {}, 2.5, on_cpu=on_cpu)
-    assert (may_not(job) is None) == on_cpu
+    may_not = limits.gate(tmp_path, [job], Limits(usd=0), {}, gpu_price)
+    assert (may_not(job) is None) == (gpu_price == 0)
 
 
 @pytest.mark.parametrize(("unit", "per_hour"), [("hours", 1.0), ("usd", 2.5)])
@@ -132,31 +130,23 @@ def test_api_cell_starts_while_anything_is_left(tmp_path, make_cell):
     price = Price(read=0.0, write=1.0)
     done = keep(tmp_path, make_cell("zeroshot", COUNTDOWN, [1, 0], model=API, tokens=500_000))
     waiting = job_of(make_cell("zeroshot", COUNTDOWN, [], seed=1, episodes=2, model=API))
-    own = limits.expected(waiting.spec, estimate(waiting.spec), price).usd
     jobs, prices = [done, waiting], {"gpt-*": price}
 
     def reason(usd, **others):
         may_not = limits.gate(tmp_path, jobs, Limits(usd=usd, **others), prices, 0.0)
         return may_not(waiting)
 
-    assert reason(1.0 + 0.01 * own) is None
+    assert reason(1.0001) is None
     assert "usd; raise the limit" in reason(1.0)
     assert reason(None) is reason(None, tokens=11_000_001) is None
     assert "tokens" in reason(None, tokens=1)
 
 
-def test_a_running_cell_holds_back_what_it_is_estimated_to_take(tmp_path, make_cell):
-    jobs = [
-        job_of(make_cell("zeroshot", COUNTDOWN, [], seed=seed, episodes=2, model=API))
-        for seed in (0, 1)
-    ]
-    own = limits.expected(jobs[0].spec, estimate(jobs[0].spec), None).steps
-    may_not = limits.gate(tmp_path, jobs, Limits(steps=1.5 * own), {}, 0.0)
-    assert may_not(jobs[0]) is None
-    jobs[0].state = "running"
-    assert "estimated for max_turns=100" in may_not(jobs[1])
-    jobs[0].state = "failed"  # it left no files, so it has spent nothing
-    assert may_not(jobs[1]) is None
+@pytest.mark.parametrize("unit", ["steps", "tokens"])
+def test_no_estimate_keeps_a_cell_from_starting(tmp_path, make_cell, unit):
+    job = job_of(make_cell("zeroshot", COUNTDOWN, [], episodes=200, model="mini"))
+    assert limits.gate(tmp_path, [job], Limits(**{unit: 1}), {}, 0.0)(job) is None
+    assert unit in limits.gate(tmp_path, [job], Limits(**{unit: 0}), {}, 0.0)(job)
 
 
 def test_asking_about_every_cell_of_a_study_looks_at_each_a_few_times(
@@ -219,9 +209,7 @@ def test_dollars_cannot_be_limited_for_a_served_model_without_a_price(tmp_path, 
     limits.gate(tmp_path, jobs, Limits(tokens=1), {}, 0.0)
 
 
-def test_cells_that_take_more_than_was_estimated_are_ended_together_at_the_limit(
-    tmp_path, monkeypatch
-):
+def test_running_cells_are_ended_together_at_the_limit(tmp_path, monkeypatch):
     """Each would take far more than the limit; they keep what they have and stay owed."""
     usage = {"prompt_tokens": 0, "completion_tokens": 50_000, "total_tokens": 50_000}
     answers, told = itertools.count(), threading.Event()
@@ -254,17 +242,14 @@ def test_cells_that_take_more_than_was_estimated_are_ended_together_at_the_limit
         ]
         jobs = runner.plan(tmp_path, specs)
         price = {"m": Price(read=0, write=1)}
-        own = limits.expected(specs[0], estimate(specs[0]), price["m"]).usd
         limit = 5.0
-        assert 2 * own < limit < 2000 * 0.05
+        assert limit < 2000 * 0.05
         may_not = limits.gate(tmp_path, jobs, Limits(usd=limit), price, 0.0)
         runner.run_jobs(tmp_path, jobs, workers=2, view=lambda *_: None, may_not=may_not)
         asked = len(server.seen)
     assert [job.state for job in jobs] == ["owed"] * 2
     assert "raise the limit" in jobs[0].reason
-    total = sum(
-        limits.spent(tmp_path, job, estimate(job.spec), price["m"], 0.0).usd for job in jobs
-    )
+    total = sum(limits.spent(tmp_path, job, price, 0.0).usd for job in jobs)
     assert total == pytest.approx(asked * 0.05), "unfinished episodes were paid for too"
     assert limit <= total < 2 * limit
     assert limits.gate(tmp_path, jobs, Limits(usd=limit), price, 0.0)(jobs[0]) is not None

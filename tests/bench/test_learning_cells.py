@@ -11,7 +11,7 @@ from pz_agents.models.prices import Price
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.commands.scaffold import write_agent
-from pz_bench.runner.estimates import estimate_learning_usd
+from pz_bench.runner.estimates import estimate_bill
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import Limits, gate
 from pz_envs.errors import ConfigError
@@ -36,7 +36,7 @@ def test_a_plan_counts_the_dollars_of_a_learning_agents_batches():
     def estimate(steps):
         settings = {"model": "openai:m@http://127.0.0.1:1/v1", "steps": steps}
         spec = CellSpec(algorithm="learn", env="pz/Vault-v0", episodes=16, train=settings)
-        return estimate_learning_usd(spec, {"m": Price(read=1, write=1)})
+        return Price(read=1, write=1).usd(estimate_bill(spec))
 
     assert estimate(3) == pytest.approx(2 * estimate(1), rel=0.001)
     assert estimate(1) > 0

@@ -66,12 +66,6 @@ def test_the_smallest_training_of_each_environment_starts_first(tmp_path):
     assert {job.spec.model for job in first} == {SMALL}
 
 
-def test_the_plan_says_that_a_trained_cell_is_evaluated_on_one_gpu(tmp_path, capsys):
-    options = f"--matrix r3l --gpus 8x80 --models {SMALL} -e pz/Countdown-v0 -a grpo,raft"
-    assert cli.main(["plan", "--runs", str(tmp_path), *options.split()]) == 0
-    assert "2 cells train on several GPUs and are then evaluated on one" in capsys.readouterr().out
-
-
 def test_cells_that_take_half_the_node_run_side_by_side(tmp_path):
     specs = [trained(SMALL, seed, engines=2, learner_ranks=2) for seed in range(3)]
     schedule = Schedule(runner.plan(tmp_path, specs), Node.of(USUAL))

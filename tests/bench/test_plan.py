@@ -13,8 +13,8 @@ from pz_bench import cli, runner
 from pz_bench.cell import CellSpec
 from pz_bench.cell.spec import drop_chosen
 from pz_bench.matrix import BUILT_IN, expand, load_matrix
-from pz_bench.runner import estimates, limits, plan_table, unavailable
-from pz_bench.runner.node import USUAL, Node, parameters
+from pz_bench.runner import estimates, plan_table, unavailable
+from pz_bench.runner.node import USUAL, Node, need_of, parameters
 
 ADJUSTED = """
 name: adjusted
@@ -92,20 +92,21 @@ def test_tokens_follow_from_the_budget():
         train={"steps": 5, "groups_per_step": 4, "group_size": 8, "max_turns": 2}
         | {"max_new_tokens": 100, "preset": "8x80gb-7b"},
     )
-    found = estimates.estimate(spec)
+    found = estimates.estimate_bill(
+        spec.model_copy(update={"agent_kwargs": {"max_new_tokens": 100}})
+    )
     turns = 10  # one of two turns in each episode of the evaluation
-    assert found.prompt_tokens == pytest.approx(turns * estimates.OBSERVATION_TOKENS)
     assert found.sampled_tokens == pytest.approx(turns * 100 * estimates.USED_REPLY)
-    assert found.gpus == 8
-    assert limits.expected(spec, found, None).tokens == found.prompt_tokens + found.sampled_tokens
+    assert found.prompt_tokens == turns * estimates.OBSERVATION_TOKENS + found.sampled_tokens
+    assert need_of(spec).gpus == 8
 
 
 def test_a_language_model_that_guides_a_world_model_takes_a_gpu():
     def found(algorithm, **train):
         spec = CellSpec(algorithm=algorithm, env="pz/Detective-v0", train={"steps": 20, **train})
-        return estimates.estimate(spec)
+        return need_of(spec)
 
-    assert found("unizero").gpus == found("unizero").prompt_tokens == 0
+    assert found("unizero").gpus == 0
     small, large = (
         found("priorzero", language={"model": model})
         for model in ("Qwen/Qwen2.5-0.5B-Instruct", "Qwen/Qwen2.5-7B-Instruct")
@@ -132,7 +133,7 @@ def test_time_and_gpu_dollars_come_only_from_finished_seeds(tmp_path):
     assert "no time yet" not in describe()
 
 
-def test_the_command_prints_every_cell_with_id_gpus_and_tokens(tmp_path, adjusted, capsys):
+def test_the_command_prints_every_cell_with_id_and_gpus(tmp_path, adjusted, capsys):
     runs = str(tmp_path / "runs")
     assert cli.main(["plan", "--matrix", adjusted, "--runs", runs, "--json"]) == 0
     found = json.loads(capsys.readouterr().out)
@@ -140,7 +141,7 @@ def test_the_command_prints_every_cell_with_id_gpus_and_tokens(tmp_path, adjuste
     big = next(cell for cell in found["cells"] if cell["model"] != "tiny")
     assert big["gpus"] > 0
     assert big["hours"] is None
-    assert big["sampled_tokens"] > 0
+    assert big["sampled_tokens"] == 0  # nobody pays for them
     assert cli.main(["plan", "--matrix", adjusted, "--runs", runs, "--models", "tiny"]) == 0
     text = capsys.readouterr().out
     assert all(cell["id"] in text for cell in found["cells"] if cell["model"] == "tiny")

@@ -10,7 +10,7 @@ from pz_bench import runner
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix
-from pz_bench.runner.estimates import estimate
+from pz_bench.runner.estimates import estimate_bill
 from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.prompt_sizes import measure_prompts
 from pz_envs.errors import ConfigError
@@ -77,8 +77,7 @@ def test_plan_measures_prompts(model, tmp_path):
     for job in jobs:
         assert len(job.prompts.lengths) == 12
         assert 50 < job.prompts.lengths[0] < job.prompts.lengths[-1]
-    sizes = jobs[0].prompts
-    assert estimate(specs[0], prompts=sizes.added, sizes=sizes).billed_prompt_tokens > 0
+    assert estimate_bill(specs[2], jobs[2].prompts) != estimate_bill(specs[2])
 
 
 def plan(capsys, tmp_path, *words):

@@ -138,9 +138,8 @@ def test_prompts_are_not_capped_at_max_tokens(capsys):
 
 def test_game_of_one_turn_is_planned_with_one(capsys, tmp_path):
     (tmp_path / "game.py").write_text(GAME)
-    for player in (["-a", "zeroshot", "--model", API], ["-a", "random"]):
-        words = [*player, "-e", "./game.py:Parity", "-n", "300"]
-        assert plan(capsys, *words) == plan(capsys, *words, "--set", "max_turns=1")
+    words = ["-a", "zeroshot", "--model", API, "-e", "./game.py:Parity", "-n", "300"]
+    assert plan(capsys, *words) == plan(capsys, *words, "--set", "max_turns=1")
 
 
 @pytest.mark.slow

@@ -21,7 +21,6 @@ from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.runner import limits
 from pz_bench.runner.allowance import Allowance, read_allowance
-from pz_bench.runner.estimates import estimate
 from pz_bench.runner.metering import CellMeter
 from pz_bench.store.merge import merge
 from pz_bench.store.sharing import SHARED, Ledger, claim_cell, read_claim_seconds
@@ -155,15 +154,10 @@ def test_ledger_survives_a_torn_line():
 
 def test_gate_counts_the_cells_of_another_command():
     own, other = jobs = plan(2)
-    steps = limits.expected(own.spec, estimate(own.spec), None).steps
-    may_not = limits.gate(RUNS, jobs, limits.Limits(steps=steps + 1), {}, 0.0)
+    may_not = limits.gate(RUNS, jobs, limits.Limits(steps=1), {}, 0.0)
     assert may_not(own) is None
 
-    def launch(folder, job):
-        assert "steps" in may_not(own)
-        return InProcess(folder, job)
-
-    assert run([replace(other)], launch=launch) == ["done"]
+    assert run([replace(other)]) == ["done"]
     assert "steps" in may_not(own)
 
 

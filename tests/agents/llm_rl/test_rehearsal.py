@@ -162,7 +162,6 @@ def test_a_matrix_is_planned_with_the_measured_tokens(lab, tmp_path, capsys):
     assert code == 0
     assert [bool(cell["rehearsal"]["tokens"]) for cell in measured] == [True, True, False]
     assert sum(measured[0]["learner_bytes"].values()) > sum(assumed[0]["learner_bytes"].values())
-    assert measured[1]["prompt_tokens"] > 3 * assumed[1]["prompt_tokens"]
     code, cells = plan(
         *options, "--set", "env_kwargs.pay=0.4", "--set", "train.options.accept=1.0", "-a", "raft"
     )
