@@ -576,7 +576,7 @@ def panel(
             typer.echo(panels.read_text(name), nl=False)
         else:
             say(f"{known['name']:<13}{known['title']}; sha256 {known['sha256'][:12]}")
-        if problem := panels._find_stand_in(known):
+        if problem := panels.find_stand_in(known):
             warn([problem])
 
 

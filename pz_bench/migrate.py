@@ -44,7 +44,6 @@ _WORD_GAMES = {"Crates": Crates, "Opposite": Opposite}
 _WORD_TASK_BY_SEED = re.compile(r"(Crates|Opposite)/(train|dev|test)/([0-9]+)")
 _R3L = ("r3l", "r3l-trinity-fork", "r3l-trinity-release")
 _PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "react", "reflexion", "tools")
-_GRID_TITLE = "Seven methods in six environments"
 
 
 def upgrade_cell(
@@ -256,21 +255,7 @@ def upgrade_suite(values: Values, format: int) -> Values:
     values = values | {"cells": cells, "unselected": unselected}
     if values["title"] == "By hand":  # that of a suite without a matrix, up to 0.10.0
         values["title"] = ""
-    if _is_grid_of_0_7(values):
-        values["edition"] = "0.7.0"
     return values
-
-
-def _is_grid_of_0_7(suite: Values) -> bool:
-    """Return whether a suite has the labels of `grid`, and the models and settings of 0.7.0.
-
-    Only later grids name Zork's release.
-    """
-    if (suite["name"], suite["title"]) != ("grid", _GRID_TITLE):
-        return False
-    specs = [cell["spec"] for cell in suite["cells"] if not cell.get("added")]
-    specs += suite.get("unselected", ())
-    return not any("release" in spec.get("env_kwargs", {}) for spec in specs)
 
 
 @dataclass(frozen=True)

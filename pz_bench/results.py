@@ -208,13 +208,18 @@ def run(
     )  # fmt: skip
     selection = selection.with_table_episodes(store_folder)
     console = Console(force_jupyter=False, force_terminal=False, quiet=not progress)
+
+    def tell(lines: Iterable[str]) -> None:
+        for line in lines:
+            console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
+
     name = selection.matrix.name
     folder = Path(out).expanduser() if out else default_out(store_folder, name)
     writer = LiveWriter(store_folder, selection.matrix, folder, console)
     with explain_full_disk(store_folder), limit_concurrency(concurrency), writer as page:
         cells = measure_selection(
-            selection, store_folder, console, warn, workers=jobs, retry_failed=retry_failed,
-            fresh=names(fresh), page=page,
+            selection, store_folder, console, warn, tell=tell, workers=jobs,
+            retry_failed=retry_failed, fresh=names(fresh), page=page,
         )  # fmt: skip
         with hold_suite(store_folder, name):
             board = load(name, store_folder).board

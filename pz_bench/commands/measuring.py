@@ -43,6 +43,7 @@ def measure_selection(
     console: Console,
     warn: Callable[[Iterable[str]], None],
     *,
+    tell: Callable[[Iterable[str]], None] | None = None,
     workers: int | None = None,
     ray: str | None = None,
     gpus: str | None = None,
@@ -54,10 +55,11 @@ def measure_selection(
 ) -> list[Job]:
     """Measure the pending cells, store their suite, and return how all selected cells stand.
 
-    ``console`` shows the progress, and ``warn`` is given what to know before the start. ``page``
-    is a second view. The other arguments are the options of ``pz-bench run``.
+    ``console`` shows the progress. ``warn`` is given what the user must decide, and ``tell`` mere
+    news; None: ``warn`` gets that too. ``page`` is a second view. The other arguments are the
+    options of ``pz-bench run``.
     """
-    matrix = selection.matrix
+    matrix, tell = selection.matrix, tell or warn
     store._refuse_newer_files(runs)
     restore_notes(runs)
     close_abandoned_records(runs)
@@ -66,12 +68,12 @@ def measure_selection(
     show_wait("planning the cells")
     warn(notes.list_left_out(selection, has_fetched=True))
     specs, others = selection.split_cells()
-    warn(notes.list_added(selection))
+    tell(notes.list_added(selection))
     warn(selection.list_unused(specs))
-    warn(api_notes.list_prices(matrix, [*specs, *others]))
+    tell(api_notes.list_prices(matrix, [*specs, *others]))
     fetch_hashed_weights(specs)
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
-    warn(list_missing_data(selection, cells))
+    tell(list_missing_data(selection, cells))
     # Limits are those of the whole matrix, whichever part of it runs.
     limited = matrix.limits.model_dump(exclude_none=True)
     counted = [*cells, *runner.plan(runs, others if limited else ())]
@@ -86,7 +88,7 @@ def measure_selection(
         gpu_hour = 0.0 if on_cpu else gpu_price
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_hour)
         warn(notes.list_warnings(cells))
-        warn(notes.list_reused_programs(cells))
+        tell(notes.list_news(cells))
         if runtime is not None:
             check_nodes(runtime, runs, owed)
         new = [(job.spec, job.outline, job.parts) for job in counted if owed and job.outline]
@@ -110,7 +112,7 @@ def measure_selection(
     warn(api_notes.list_warnings(runs, owed))
     if limit is None and has_unequal_copies(runs, owed):
         return measure_selection(
-            selection, runs, console, warn, workers=workers, ray=ray, gpus=gpus,
+            selection, runs, console, warn, tell=tell, workers=workers, ray=ray, gpus=gpus,
             gpu_price=gpu_price, page=page,
         )  # fmt: skip
     warn(list_file_warnings(runs, cells, owed))

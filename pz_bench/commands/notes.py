@@ -13,7 +13,6 @@ from pathlib import Path
 from pz_agents.settings.report import list_remarks
 from pz_bench import store
 from pz_bench.cell import training_settings
-from pz_bench.cell.programs import command_of
 from pz_bench.cell.revisions import GRADING
 from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
@@ -92,7 +91,7 @@ def list_added(selection: Selection) -> Iterator[str]:
 
 
 def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield a line for each stand-in that no row asks for, user's file, and repeated cell."""
+    """Yield a line for each stand-in that no row asks for, and each remark on a training."""
     stand_ins = (
         describe_stand_in(job.spec.env, edition)
         for job in jobs
@@ -101,13 +100,17 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
         if edition.name.endswith(OTHER_DATA) or not {"release", "source"} & {*job.spec.env_kwargs}
     )
     yield from dict.fromkeys(stand_ins)
-    yield from describe_splits([job.spec for job in jobs])
     remarks: dict[str, str] = {}
     for job in jobs:
         if job.state == "owed" and job.spec.trains:
             for remark in list_remarks(training_settings(job.spec)):
                 remarks.setdefault(remark, f"{job.title}: {remark}")
     yield from remarks.values()
+
+
+def list_news(jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield which rows of each user's file are scored, and why finished cells run again."""
+    yield from describe_splits([job.spec for job in jobs])
     titles: dict[str, list[str]] = {}
     for job in jobs:
         if job.changed and job.state == "owed":
@@ -115,17 +118,6 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     for cause, (first, *others) in titles.items():
         more = f" and {len(others)} more" if others else ""
         yield f"to be measured again: {first}{more}: {cause}"
-
-
-def list_reused_programs(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield a line if finished cells of a command are kept: pz cannot see all that one reads."""
-    done = (job.spec for job in jobs if job.state == "done")
-    if kept := [spec for spec in done if command_of(spec.algorithm, spec.train)]:
-        yield (
-            f"{len(kept)} finished cells of programs are kept. pz notices changes only in the "
-            "files of a program's folders, or in its `files`. After any other change, repeat the "
-            f"command with --fresh {shlex.quote(kept[0].player)}"
-        )
 
 
 def list_stale(jobs: Sequence[Job]) -> Iterator[str]:

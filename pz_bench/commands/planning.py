@@ -63,7 +63,7 @@ def print_plan(
                 "on the CPU and take far longer"
             )
         say(plan_table.to_text(lines, gpu_price, node, runs))
-        warn(notes.list_warnings(cells))
+        warn([*notes.list_warnings(cells), *notes.list_news(cells)])
         warn(notes.list_stale(cells))
         warn(notes.list_problems(runs, cells))
         if rehearse:

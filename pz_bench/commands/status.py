@@ -45,7 +45,6 @@ if TYPE_CHECKING:
 _TAIL_BYTES = 16_384
 _FRAME_SECONDS = 0.5
 _END_LINES = 10
-_MOST_LISTED = 6
 _FIRST_LINE_SECONDS = 10.0
 _PAUSE_SHARE = 0.125
 _LONGEST_PAUSE_SECONDS = 300.0
@@ -83,7 +82,7 @@ class CellStatus:
     the wall clock that its finished processes took, ``code`` the versions of pz's code that
     measured it, ``metrics`` the last line of its training metrics. ``mark`` is set for an old
     cell: ``old tasks`` if it played an earlier release's tasks, ``in no table`` if it is finished
-    and no suite lists it. ``task_score`` and ``task_success`` are the means of a table.
+    and no suite lists it.
     """
 
     id: str
@@ -101,8 +100,6 @@ class CellStatus:
     code: tuple[str, ...]
     metrics: Mapping[str, Any]
     mark: str = ""
-    task_score: float | None = None
-    task_success: float | None = None
     rate_limited: bool = False
 
 
@@ -199,25 +196,12 @@ def show_run(console: Console, runs: Path) -> Iterator[View]:
             nonlocal drawn
             if time.monotonic() - drawn < _FRAME_SECONDS:
                 return
-            cells = _frame_run(runs, board.jobs, console.width, console.height)
+            entries = [Entry(store.SuiteCell(job.id, job.spec), job.state) for job in board.jobs]
+            cells = frame(runs, entries, max(console.height - 6, 3))
             live.update(Group(describe_time_left(time_left(board.jobs)), cells), refresh=True)
             drawn = time.monotonic()
 
         yield show
-
-
-def _frame_run(runs: Path, jobs: Sequence[Job], width: int, height: int) -> Group:
-    """Return the cells of a run; of many, a grid and those that run or have failed."""
-    from pz_bench.commands.cell_grid import draw_grid
-
-    entries = [Entry(store.SuiteCell(job.id, job.spec), job.state) for job in jobs]
-    lines = max(height - 6, 3)
-    grid = draw_grid(jobs, _STYLES, width, lines - 3) if len(jobs) > _MOST_LISTED else []
-    if not grid:
-        return frame(runs, entries, lines)
-    active = [entry for state in _ORDER[:2] for entry in entries if entry.state == state]
-    cells = [read_status(runs, entry) for entry in active[: lines - len(grid)]]
-    return Group(Text(head(jobs), style="bold"), *grid, *([table(cells)] if cells else []))
 
 
 class _Lines:
@@ -348,8 +332,8 @@ def _texts(cell: CellStatus) -> tuple[str, ...]:
         printable(f"{cell.title} [{cell.mark}]" if cell.mark else cell.title),
         f"{cell.phase} {cell.done}/{cell.total}".strip(),
         "rate limit" if cell.rate_limited else _duration(cell.seconds_left),
-        "" if cell.task_score is None else f"{100 * cell.task_score:.1f}",
-        "" if cell.task_success is None else f"{100 * cell.task_success:.1f}",
+        "" if cell.score is None else f"{100 * cell.score:.1f}",
+        "" if cell.success is None else f"{100 * cell.success:.1f}",
         ", ".join(f"{k} {v:.3g}" for k, v in metrics.items() if isinstance(v, int | float)),
     )
 
@@ -382,14 +366,12 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         done=done,
         total=total,
         seconds_left=phase_seconds_left(progress),
-        score=played.score_norm / played.episodes if played.rated else None,
-        success=played.successes / played.episodes if played.rated else None,
+        score=played.score if played.rated else None,
+        success=played.success if played.rated else None,
         seconds=known.seconds,
         code=known.code,
         metrics=_last_line(folder / "train" / "metrics.jsonl"),
         mark=_OLD_TASKS if known.earlier_tasks else mark,
-        task_score=played.task_score if played.rated else None,
-        task_success=played.task_success if played.rated else None,
         rate_limited=RATE_LIMITED in progress,
     )
 

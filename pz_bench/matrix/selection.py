@@ -171,7 +171,6 @@ class Selection:
         if not self.built_in:
             yield from unused.list_unmatched_entries(matrix, cells)
             yield from unused.list_unused_keys(matrix, self.overrides)
-            yield from unused.list_unknown_rows(matrix, cells)
         yield from unused.list_unmatched_labels(matrix)
         yield from unused.list_unused_overrides(self.overrides, selected)
         yield from unused.list_missing_pairs(self.algorithms, self.environments, selected)

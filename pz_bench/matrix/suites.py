@@ -19,8 +19,6 @@ from pz_bench.matrix.names import match_environments
 from pz_bench.protocol.schema import Reference
 from pz_bench.runner import Job
 from pz_bench.runner.allowance import other_api_models
-from pz_bench.store.merge import _merge_suite
-from pz_bench.store.suites import rename_edition
 
 
 def find_suite(runs: Path, name: str) -> store.Suite | None:
@@ -102,9 +100,6 @@ def update_suite(
         for job in jobs
     )
     old = find_suite(runs, matrix.name)
-    if old and old.edition and not (by_hand or is_published):
-        _merge_suite(runs, rename_edition(old))
-        old = None
     new = store.Suite(matrix.name, matrix.title, cells, (), matrix.claims, matrix.controls)
     new = replace(new, question=matrix.question, answer=matrix.answer, absent=tuple(absent))
     new = replace(new, tables=matrix.tables, published=matrix.published, leaderboard=reference)

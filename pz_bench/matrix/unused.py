@@ -5,18 +5,15 @@ Each finding is a line for ``plan`` and ``run`` to print. None of them stops a c
 
 from __future__ import annotations
 
-import fnmatch
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from pz_agents.algorithms import is_algorithm
 from pz_agents.config.files import read_settings_value
-from pz_agents.data import QUESTIONS_ENV
-from pz_agents.methods import METHODS
 from pz_agents.sdk.loading import complete_name
 from pz_bench.cell import CellSettings, CellSpec, is_guided, is_trained, uses_model
-from pz_bench.matrix.expansion import label_cells, locate_agent
+from pz_bench.matrix.expansion import locate_agent
 from pz_bench.matrix.names import covers, covers_row, is_glob, match_environments
 from pz_bench.matrix.schema import Exclude, Matrix
 from pz_envs import catalog
@@ -85,43 +82,8 @@ def list_unused_keys(matrix: Matrix, overrides: Sequence[str]) -> Iterator[str]:
                 given = f" ({', '.join(row.models)})" if key == "models" else ""
                 yield (
                     f"`rows.{number}.{key}`{given} has no effect: it is for algorithms with "
-                    f"{need}, and the row has {', '.join(row.algorithms)}{_name_guided(key, names)}"
+                    f"{need}, and the row has {', '.join(row.algorithms)}"
                 )
-
-
-def _name_guided(key: str, names: Sequence[str]) -> str:
-    """Return how a row of these algorithms gets a prior, if ``key`` asked for one."""
-    guided = [METHODS[name].guided for name in names if key == "models" and name in METHODS]
-    return f". With a prior that is `{guided[0]}`" if guided and guided[0] else ""
-
-
-def list_unknown_rows(matrix: Matrix, cells: Sequence[CellSpec]) -> Iterator[str]:
-    """Yield a line for each name in `controls` and `claims` that no row or column will have."""
-    if not (matrix.controls or matrix.claims):
-        return
-    labels = label_cells(matrix).values()
-    rows = {label.row for label in labels if label.row}
-    rows |= {name for spec in cells for name in (spec.player, spec.method)}
-    names = [("controls", name) for name in matrix.controls]
-    for number, claim in enumerate(matrix.claims):
-        names += [(f"claims.{number}", name) for name in (claim.row, claim.against)]
-    # A table adds the model and the settings to a name where rows differ in them.
-    beginnings = tuple(f"{row} {mark}" for row in rows for mark in "·([#")
-    for where, name in names:
-        if name not in rows and not name.startswith(beginnings):
-            player = short_name(name.removeprefix("sft+"))
-            if ".py:" not in name or not any(row.endswith(player) for row in rows):
-                yield f"`{where}`: the table has no row `{name}`.{did_you_mean(name, rows)}"
-    if any(spec.env == QUESTIONS_ENV for spec in cells):
-        return  # such a column is named after its file
-    titles = {catalog.find(env).title for env in {spec.env for spec in cells}}
-    columns = titles | {short_name(spec.env) for spec in cells} | {label.column for label in labels}
-    for number, claim in enumerate(matrix.claims):
-        for pattern in claim.columns:
-            is_known = pattern in columns or fnmatch.filter(columns, pattern)
-            if not is_known and not any(title in pattern for title in titles):
-                hint = did_you_mean(pattern, columns)
-                yield f"`claims.{number}`: the table has no column `{pattern}`.{hint}"
 
 
 def list_unused_overrides(overrides: Sequence[str], cells: Sequence[CellSpec]) -> Iterator[str]:

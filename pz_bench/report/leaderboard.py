@@ -46,7 +46,6 @@ from pz_bench.report.content.names import (
     group_cells,
     label_rows,
     model_name,
-    name_arms,
     place_of,
     player_name,
     player_settings,
@@ -63,7 +62,7 @@ from pz_bench.report.content.published import (
     column_figures,
     published_methods,
 )
-from pz_bench.report.content.replication import replicate
+from pz_bench.report.content.replication import replicate, why_no_row
 from pz_bench.report.content.short_names import shorten_rows
 from pz_bench.report.content.simulations import find_simulation_curves
 from pz_bench.report.content.standings import add_standings, describe_own_wording
@@ -161,7 +160,7 @@ def build(
             for score in row.scores
         )
         rows.append(replace(row, scores=row_scores, earlier_tasks=earlier, control=is_control))
-    rows = ranking.mark_too_few(shorten_rows(rows, name_arms(by_label)))
+    rows = ranking.mark_too_few(shorten_rows(rows))
     shared = ranking.shared_environments(rows, environments)
     curves = (
         learning_curve(
@@ -214,6 +213,10 @@ def build(
         board = games.show_points(board, published)
         wording = (Remark(text, ()) for text in describe_own_wording(board, lines))
         board = replace(board, warnings=(*wording, *board.warnings))
+    for name in () if unselected or absent else controls:
+        if not find_rows(by_label, name):
+            remark = Remark(f"`controls`: {why_no_row(name, (), by_label)}", ())
+            board = replace(board, warnings=(remark, *board.warnings))
     board = add_answer(add_layout(board, lines, tables, published), lines, question, answer)
     return add_display_names(board, display_names or {}, is_whole=not (unselected or absent))
 

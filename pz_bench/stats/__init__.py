@@ -7,7 +7,6 @@ numbers give the same interval.
 
 from pz_bench.stats.aggregates import ENOUGH_SEEDS as ENOUGH_SEEDS
 from pz_bench.stats.aggregates import Aggregate as Aggregate
-from pz_bench.stats.aggregates import Standing as Standing
 from pz_bench.stats.aggregates import aggregate as aggregate
 from pz_bench.stats.aggregates import interquartile_mean as interquartile_mean
 from pz_bench.stats.aggregates import pass_at as pass_at

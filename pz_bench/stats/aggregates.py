@@ -21,18 +21,6 @@ ENOUGH_SEEDS = 5
 """Seeds with which an aggregate over seeds x tasks is no longer provisional."""
 
 
-class Standing(NamedTuple):
-    """Where a row stands among its competitors.
-
-    ``low`` and ``high`` are the best and the worst rank that it could have (1 is best). ``group``
-    is the number of its tie group.
-    """
-
-    low: int
-    high: int
-    group: int
-
-
 class Aggregate(NamedTuple):
     """An interquartile mean over seeds x tasks; ``provisional`` with fewer than five seeds."""
 

@@ -330,15 +330,13 @@ class Totals(NamedTuple):
     """Sums over the finished episodes of a cell; failed episodes have no score and no success."""
 
     episodes: int = 0
-    score_norm: float = 0.0
-    successes: int = 0
     turns: int = 0
     prompt_tokens: int = 0
     sampled_tokens: int = 0
     rated: bool = False
     """Whether shares can be given: some score lies between 0 and a maximum that the game tells."""
-    task_score: float = 0.0
-    task_success: float = 0.0
+    score: float = 0.0
+    success: float = 0.0
     """These two are means as a table has them."""
 
 
@@ -359,8 +357,6 @@ def _add_episodes(folder: Path, size: int, by_task: bool) -> Totals:
     good = [episode for episode in episodes if episode.status == "ok"]
     return Totals(
         len(episodes),
-        sum(episode.score_norm for episode in good),
-        sum(episode.success for episode in good),
         sum(episode.turns for episode in episodes),
         sum(episode.prompt_tokens for episode in episodes),
         sum(episode.sampled_tokens for episode in episodes),

@@ -18,14 +18,13 @@ import shutil
 import tempfile
 import uuid
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from functools import partial
 from pathlib import Path
 
 from pz_bench import store
 from pz_bench.store.pack import unpack
 from pz_bench.store.sharing import Ledger, claim_cell, hold_suite, read_claim_seconds
-from pz_bench.store.suites import rename_edition
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import sha256_file, write_atomic
 
@@ -195,12 +194,7 @@ def _merge_suite(runs: Path, theirs: store.Suite) -> None:
     with hold_suite(runs, theirs.name):
         known = theirs.name in store.suite_names(runs)
         ours = store.read_suite(runs, theirs.name) if known else None
-        if ours and ours.edition != theirs.edition:
-            today, earlier = sorted((ours, theirs), key=lambda suite: suite.edition)
-            _merge_suite(runs, rename_edition(earlier))
-            store.write_suite(runs, today)
-        else:
-            store.write_suite(runs, _unite_suites(ours, theirs))
+        store.write_suite(runs, _unite_suites(ours, theirs))
 
 
 def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
@@ -211,14 +205,14 @@ def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
     ours = [theirs.get(cell.id, cell) if cell.reason is not None else cell for cell in old.cells]
     known = {cell.id for cell in ours}
     others = (cell for cell in new.cells if cell.id not in known)
-    claims, controls = old.claims or new.claims, old.controls or new.controls
+    # What our suite leaves empty comes from theirs.
+    page = {item.name: getattr(old, item.name) or getattr(new, item.name) for item in fields(old)}
     new_rows = {cell.row_label for cell in new.cells} - {cell.row_label for cell in old.cells}
-    controls += tuple(name for name in new.controls if name in new_rows and name not in controls)
-    title, cells = old.title or new.title, (*ours, *others)
-    old = replace(old, question=old.question or new.question, answer=old.answer or new.answer)
-    old = replace(old, tables=old.tables or new.tables, published=old.published or new.published)
-    old = replace(old, by_success=old.by_success or new.by_success)
-    old = replace(old, display_names=old.display_names or new.display_names)
-    absent = tuple(sentence for sentence in old.absent if sentence in new.absent)
-    old = replace(old, leaderboard=old.leaderboard or new.leaderboard, absent=absent)
-    return replace(old, title=title, cells=cells, claims=claims, controls=controls)
+    controls = [*page["controls"], *(name for name in new.controls if name in new_rows)]
+    return replace(
+        store.Suite(**page),
+        cells=(*ours, *others),
+        unselected=old.unselected,
+        controls=tuple(dict.fromkeys(controls)),
+        absent=tuple(sentence for sentence in old.absent if sentence in new.absent),
+    )

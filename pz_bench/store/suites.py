@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import json
-import logging
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
-from pz_agents.config import parse_settings
+import pydantic
+
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import Price, sum_usd, without_address
 from pz_agents.models.transport import drop_transport
@@ -36,23 +36,6 @@ from pz_bench.store.files import (
 from pz_bench.store.spending import read_spending
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import write_atomic
-
-_MARKS = (
-    *("superseded", "other_defaults"),
-    *("needs_all_columns", "current_data", "included"),
-)
-
-_SETTINGS = {
-    "unselected": CellSpec,
-    "claims": Claim,
-    "tables": TableLayout,
-    "published": PublishedRow,
-}
-_TEXTS = ("question", "answer", "edition")
-_NAMES = ("controls", "absent", "by_success")
-_RARE = ("absent", "by_success", "display_names", "edition")
-"""The fields of a suite that its file has only if they are set."""
-_logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,8 +74,7 @@ class Suite:
 
     After a run of a part of a matrix, ``unselected`` has one cell for each player, model and
     environment of the rest. The fields after it are those of the matrix, but for ``absent``: a
-    sentence on each optional environment that the last run lacked. ``edition`` is set where the
-    built-in matrix of this name has other models and settings now, under the same labels.
+    sentence on each optional environment that the last run lacked.
     """
 
     name: str
@@ -109,7 +91,6 @@ class Suite:
     absent: tuple[str, ...] = ()
     by_success: tuple[str, ...] = ()
     display_names: tuple[tuple[str, str], ...] = ()
-    edition: str = ""
 
 
 def suite_names(runs: Path) -> tuple[str, ...]:
@@ -140,52 +121,19 @@ def read_suite(runs: Path, name: str) -> Suite:
         ) from None
 
 
+@functools.cache
+def _schema() -> pydantic.TypeAdapter[Suite]:
+    return pydantic.TypeAdapter(Suite)
+
+
 def _parse_suite(path: Path, data: bytes) -> Suite:
-    values = parse_versioned(data, path, upgrade_suite)
-    for cell in values["cells"]:  # in place, so that not both forms of all are held
-        cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
-        if "price" in cell:
-            cell["price"] = parse_settings(Price, cell["price"], str(path))
-        cell["current_data"] = tuple(dict(cell.get("current_data", ())).items())
-        cell["other_prices"] = tuple(
-            (str(model), None if price is None else parse_settings(Price, price, str(path)))
-            for model, price in cell.get("other_prices", ())
-        )
-    cells = tuple(SuiteCell(**cell) for cell in values["cells"])
-
-    def parse_all(kind: type[Any], key: str) -> tuple[Any, ...]:
-        return tuple(parse_settings(kind, item, str(path)) for item in values.get(key, ()))
-
-    board = values.get("leaderboard")
-    parts: dict[str, Any] = {key: parse_all(kind, key) for key, kind in _SETTINGS.items()}
-    parts |= {key: str(values.get(key, "")) for key in _TEXTS}
-    parts |= {key: tuple(map(str, values.get(key, ()))) for key in _NAMES}
-    parts["display_names"] = tuple((str(a), str(b)) for a, b in values.get("display_names", ()))
-    parts["leaderboard"] = parse_settings(Reference, board, str(path)) if board else None
-    return Suite(values["name"], values["title"], cells, **parts)
+    return _schema().validate_python(parse_versioned(data, path, upgrade_suite))
 
 
 def write_suite(runs: Path, suite: Suite) -> None:
     """Write a suite's list of cells."""
-    values = {key: getattr(suite, key) for key in ("name", "title", *_TEXTS, *_NAMES, *_RARE)}
-    values = {key: value for key, value in values.items() if value or key not in _RARE}
-    values |= {"cells": list(map(_cell_values, suite.cells)), **VERSIONED}
-    for key in _SETTINGS:
-        values[key] = [item.model_dump(mode="json") for item in getattr(suite, key)]
-    if suite.leaderboard:
-        values["leaderboard"] = suite.leaderboard.model_dump(mode="json")
+    values = _schema().dump_python(suite, mode="json") | VERSIONED
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")
-
-
-def _cell_values(cell: SuiteCell) -> dict[str, Any]:
-    """Return a cell's entry in the file; prices and marks stand only where there are any."""
-    values = {item.name: getattr(cell, item.name) for item in fields(cell)}
-    del values["price"], values["other_prices"]
-    values = {name: value for name, value in values.items() if value or name not in _MARKS}
-    others = [(model, price and price.model_dump()) for model, price in cell.other_prices]
-    values |= {"other_prices": others} if others else {}
-    values |= {"price": cell.price.model_dump()} if cell.price else {}
-    return values | {"spec": cell.spec.model_dump(mode="json")}
 
 
 def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
@@ -214,18 +162,6 @@ def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
     kept = [cell for cell in others if joins or cell.added]
     cells = (*kept, *new.cells) if joins else (*new.cells, *kept)
     return replace(old if by_hand else new, title=new.title or old.title, cells=cells)
-
-
-def rename_edition(suite: Suite) -> Suite:
-    """Return a suite under a name with its edition, so that no table averages two editions."""
-    name = f"{suite.name}-{suite.edition}"
-    _logger.warning(
-        "The %s of %s has other models and settings than today's, so its table is now the suite %s",
-        suite.name,
-        suite.edition,
-        name,
-    )
-    return replace(suite, name=name, edition="")
 
 
 def load_suite(runs: Path, name: str) -> list[CellResult]:

@@ -40,29 +40,20 @@ _MOST_EPISODES = 40
 _SHORT_ID = 6
 
 
-def find(runs: Path, reference: str, *, failed_only: bool = False) -> CellResult:
-    """Return what ``CELL`` or ``CELL:NUMBER`` names.
-
-    Args:
-        runs: the store.
-        reference: the first letters of a cell's id, and an episode's number.
-        failed_only: leave out episodes that succeeded.
+def find(runs: Path, name: str) -> CellResult:
+    """Return the cell whose id begins with ``name``.
 
     Raises:
-        ConfigError: no such cell or episode, or several cells begin so.
+        ConfigError: there is no such cell, or several cells begin so.
         DataError: a file of the store is broken.
     """
-    name, colon, number = reference.partition(":")
     folders = {folder.name: folder for folder in store.cell_folders(runs)}
     begin = [folder for cell, folder in folders.items() if name and cell.startswith(name)]
     if len(begin) != 1:
         count = f"{len(begin)} cells begin" if begin else f"no cell of {runs} begins"
         hint = "" if begin else did_you_mean(name, folders)
         raise ConfigError(f"{count} with `{name}`.{hint} The cells there are: pz-bench status")
-    cell = store.read_result(begin[0])
-    if colon:
-        return keep_episode(cell, number, reference)
-    return keep_failed(cell) if failed_only else cell
+    return store.read_result(begin[0])
 
 
 def keep_episode(cell: CellResult, number: str, reference: str) -> CellResult:

@@ -66,6 +66,7 @@ def test_arms_are_named_by_the_options_that_differ(arms):
     ]
     for page in (report.to_markdown(board), report.to_latex(board)):
         assert "entropy" not in page
+    assert "entropy" not in " ".join(row.label for row in board.rows)
     assert report.as_csv(board).count(",Overall,ranked,") == 4
 
 

@@ -131,12 +131,8 @@ def test_other_settings_keep_the_earlier_row(add, setting):
 
 
 @pytest.mark.slow
-def test_repeated_add_computes_nothing(add, monkeypatch):
-    first, page = add("first").out, RUNS / "leaderboards/small.html"
-    with monkeypatch.context() as patch:
-        patch.delattr(store, "load_suite")
-        assert add("first").out == first
-    page.unlink()
+def test_added_row_is_highlighted(add):
+    page = RUNS / "leaderboards/small.html"
     add("first")
     highlighted = re.findall(r'class="label lead strong" data-sort="(\w+)', page.read_text())
     assert set(highlighted) == {"first"}

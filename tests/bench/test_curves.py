@@ -73,15 +73,9 @@ def test_profiles_are_provisional_with_fewer_than_five_seeds(make_cell):
 def training(folder, rewards):
     """Write what a training of one step a reward would."""
     (folder / "train").mkdir(parents=True)
-    for name, lines in (
-        (
-            "metrics",
-            [{"reward": reward, "success": reward, "sampled_tokens": 10.0} for reward in rewards],
-        ),
-        ("timings", [{"seconds": 36.0} for _ in rewards]),
-    ):
-        text = "".join(json.dumps({"step": n, **line}) + "\n" for n, line in enumerate(lines, 1))
-        (folder / "train" / f"{name}.jsonl").write_text(text + '{"step": 9', "utf-8")  # torn
+    lines = [{"reward": reward, "success": reward} for reward in rewards]
+    text = "".join(json.dumps({"step": n, **line}) + "\n" for n, line in enumerate(lines, 1))
+    (folder / "train" / "metrics.jsonl").write_text(text + '{"step": 9', "utf-8")  # torn
     return read_training(folder)
 
 
@@ -97,7 +91,7 @@ def test_learning_curves_are_means_over_seeds_by_steps_tokens_and_hours(make_cel
     board = report.build(made, "suite", training=steps)
     (curve,) = board.curves
     assert (curve.measure, curve.seeds, curve.values) == ("success", 2, (0.0, 0.25))
-    assert (curve.steps, curve.tokens, curve.hours) == ((1, 2), (10, 20), (0.01, 0.02))
+    assert curve.steps == (1, 2)
     assert (curve.low, curve.high) == ((0.0, 0.0), (0.0, 0.5))
     assert "suite-training.svg" in plots.files(board)
     assert plots.files(board) == plots.files(report.build(made[::-1], "suite", training=steps))
@@ -109,9 +103,9 @@ def test_a_curve_is_of_training_episodes_and_its_percent_go_to_100(make_cell):
     steps = [{"step": n, "success": 0.1 * n} for n in (1, 2, 3)]
     steps[1]["eval_success"] = 0.5
     board = report.build([cell], "suite", training={cell.id: steps})
-    assert (board.curves[0].evaluations, board.curves[0].start) == (((2, 0.5),), 0.1)
+    assert board.curves[0].evaluations == ((2, 0.5),)
     svg = drawing(board)
-    assert all(text in svg for text in ("(turn limit 1)", "tiny at the start", ">100<"))
+    assert all(text in svg for text in ("(turn limit 1)", ">100<"))
 
 
 def test_methods_share_an_axis_of_episodes(make_cell):

@@ -74,7 +74,6 @@ def test_an_own_algorithm_is_compared_with_every_built_in_learner(cell):
     )
     board = report.build([*cells, cell("dapo", 38), cell("grpo-shuffled", 0)], "s")
     assert pairs(board, "own") == {("mine", "grpo · mini"), ("mine", "dapo · mini")}
-    assert "mine against grpo · mini +45.0 points" in printed(board)
 
 
 @pytest.mark.parametrize("name", ["mine", "./short.py:SHORT", "short.py:SHORT", OWN])

@@ -13,7 +13,6 @@ from pz_bench.cli import main
 from pz_bench.matrix import selection
 from pz_envs import _fetching
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
-from pz_envs.errors import DataError
 
 MATRIX = """
 name: first
@@ -112,18 +111,18 @@ def test_a_stand_in_has_its_own_name_wherever_cells_are_listed(capsys, no_pages)
 
 
 def test_a_panel_is_not_played_without_its_data(capsys):
-    with pytest.raises(DataError, match="pz-envs data get alfworld"):
-        next(panel.list_tasks(panel.read_panel("alfworld")))
     assert main(["panel", "alfworld"]) == 0
     out, err = capsys.readouterr()
     assert json.loads(out)[FORMAT_KEY] == 2  # the format in which the panel was published
     assert "cannot be played here" in err
+    assert "pz-envs data get alfworld" in err
 
 
-def test_a_newer_panel_is_refused():
+def test_a_newer_panel_is_refused(monkeypatch):
     newer = {**panel.read_panel("sokoban"), FORMAT_KEY: FORMAT_VERSION + 1}
+    monkeypatch.setattr(panel, "read_text", lambda name: json.dumps(newer))
     with pytest.raises(NewerFormatError, match="sokoban"):
-        next(panel.list_tasks(newer))
+        panel.read_panel("sokoban")
 
 
 def test_a_failure_names_file_line_and_log_and_its_text_stays_text(capsys, no_pages):

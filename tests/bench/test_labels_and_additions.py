@@ -181,30 +181,6 @@ def test_time_left_ignores_stored_cells(tmp_path):
     assert TimeLeft()([stored, ended, pending]) == pytest.approx(100)
 
 
-def draw_run(jobs, width):
-    console = Console(file=io.StringIO(), width=width, height=30)
-    console.print(status._frame_run(Path("absent"), jobs, console.width, console.height))
-    return [" ".join(line.split()) for line in console.file.getvalue().splitlines()]
-
-
-def test_a_running_matrix_is_a_grid_with_its_running_cells_below(tmp_path):
-    envs = [LINE, "pz/Points24-v0", SUMS]
-    row = {"algorithms": ["random", "expert"], "environments": envs}
-    jobs = runner.plan(tmp_path, expand(load_matrix({"rows": row, "seeds": [0, 1]})))
-    for job in jobs:
-        if job.spec.algorithm == "random":
-            job.state = "running" if (job.spec.env, job.spec.seed) == (SUMS, 1) else "done"
-    lines = draw_run(jobs, 120)
-    assert lines[1:4] == [
-        "NumberLine Points24 Countdown",
-        "random 2/2 2/2 1/2 running",
-        "expert 0/2 0/2 0/2",
-    ]
-    assert len(lines) == 6
-    assert "random on pz/Countdown-v0, seed 1" in lines[5]
-    assert draw_run(jobs, 40)[1:3] == ["gymcards countdown", "random 4/4 1/2 running"]
-
-
 def test_only_selected_games_are_named_as_left_out(monkeypatch, tmp_path):
     def left_out(*envs):
         selection = Selection(load_matrix("tales"), environments=envs)

@@ -5,6 +5,7 @@ import random
 import pytest
 from typer.testing import CliRunner
 
+from pz_bench import report
 from pz_bench.cell import training_settings
 from pz_bench.cli import app
 from pz_bench.matrix import expand, load_matrix
@@ -91,15 +92,19 @@ def test_an_entry_may_name_a_file_without_its_class(tmp_path, monkeypatch):
     [
         ({"adjust": [{"algorithm": "gpro"}]}, "`adjust.0` (algorithm: gpro) matches no cell. Did"),
         ({"exclude": [{"env": BOXES, "model": "tiny"}]}, "`exclude.0` (env: pz/Sokoban-v0, model"),
-        ({"controls": ["shuffled"]}, "`controls`: the table has no row `shuffled`"),
-        ({"claims": [{"row": "grpo", "against": "dapo"}]}, "no row `dapo`"),
-        ({"claims": [{"row": "grpo", "against": "grpo", "columns": "Maze"}]}, "no column `Maze`"),
         ({"rows": [GRPO | {"algorithms": ["zeroshot"]}]}, "`rows.0.train` has no effect"),
         ({"rows": [GRPO | {"algorithms": ["random"], "train": {}}]}, "`rows.0.models` (tiny)"),
     ],
 )
 def test_a_name_that_reaches_no_cell_gets_a_line(keys, words):
     assert words in plan({"rows": [GRPO]} | keys)[1]
+
+
+def test_table_warns_of_a_control_that_it_lacks(make_cell):
+    cells = [make_cell("first", LINE, [1, 0])]
+    [warning] = report.build(cells, "s", controls=["frist"]).warnings
+    assert warning.text.startswith("`controls`: The table has no row `frist`. Did you mean `first`")
+    assert not report.build(cells, "s", controls=["first"]).warnings
 
 
 def test_right_names_get_no_line():

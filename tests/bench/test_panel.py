@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import json
+import runpy
 import tarfile
+from pathlib import Path
 
 import pytest
 
-from pz_bench.panel import hash_tasks, list_tasks, panel_names, read_panel
+from pz_bench.panel import panel_names, read_panel
 from pz_envs.alfworld.games import published
 from pz_envs.scienceworld.tasks import episodes
 from pz_envs.sokoban.levels import parse_level, split_of
 from pz_envs.webshop.expert import without_price
 from pz_envs.webshop.sources import open_shop
+
+TOOL = runpy.run_path(str(Path(__file__).parents[2] / "tools" / "panels.py"))
+hash_tasks, list_tasks = TOOL["hash_tasks"], TOOL["list_tasks"]
 
 
 @pytest.mark.parametrize("name", panel_names())

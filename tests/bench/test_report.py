@@ -237,7 +237,7 @@ def test_the_same_cells_in_any_order_give_the_same_bytes(cells, tmp_path):
         "small.json",
         "small.html",
         "small.tex",
-        *(f"small-{plot}.{kind}" for plot in ("scores", "cost") for kind in ("svg", "png", "pdf")),
+        *(f"small-scores.{kind}" for kind in ("svg", "png", "pdf")),
     ]
     for one, two in zip(first, second, strict=True):
         assert one.read_bytes() == two.read_bytes(), one.name
@@ -324,8 +324,7 @@ def test_complete_rows_have_aggregates_over_the_whole_suite(played, make_cell):
     board = report.build(done, "small")
     good, bad = row_of(board, "m:good"), row_of(board, "m:bad")
     assert good.task_mean == pytest.approx((0.75 + 0.9) / 2)
-    assert good.standing.low == 1
-    assert bad.standing.high == 2
+    assert good.macro.mean > bad.macro.mean
     assert good.aggregate.iqm == pytest.approx((0.75 + 0.9) / 2)
     assert good.aggregate.provisional  # two seeds
     table = tables.aggregates(board)
@@ -571,11 +570,10 @@ def test_every_form_says_how_many_different_tasks_were_played(board):
     assert said in report.to_html(board)
 
 
-def test_the_terminal_shows_the_table_the_comparisons_and_what_was_not_run(board):
+def test_the_terminal_shows_the_table_and_what_was_not_run(board):
     text = terminal_text(board)
     assert "A small suite" in text
     assert re.search(r"1\s+grpo\s+75\.0 \[\d", text)
-    assert "Countdown: grpo · tiny against zeroshot · tiny +50.0 points" in text
     assert "Not run: expert and random on Zork1" in text
     assert "pz-envs data get zork_mit" in text
     assert "Not ranked: zeroshot on Detective: seed 1: 1 of 2 episodes" in text

@@ -9,8 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from pz_bench import report
+from pz_bench.anchors import load_sources
 from pz_bench.report.content import tables
-from pz_bench.report.content.published import published_figures, read_sources
+from pz_bench.report.content.published import published_figures
 from pz_envs import catalog
 
 COUNTDOWN, ZORK, DETECTIVE = "pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0"
@@ -42,7 +43,7 @@ def test_every_published_figure_names_an_environment_a_source_and_a_share():
         "pz/ALFWorld-v0 (split=valid_unseen)",
     }
     found = published_figures(sorted(names))
-    known = {source["key"] for source in read_sources()}
+    known = {source["key"] for source in load_sources()}
     assert len(found) > 500
     # One model had 102 % of the points in Sherlock.
     assert all(-0.5 <= (each.value or 0) <= 1.02 and each.source in known for each in found)
@@ -62,7 +63,7 @@ def test_result_files_of_tales_become_a_row(tmp_path):
         file.write_text(json.dumps({"status": status, **summary}))
     tool = runpy.run_path(str(Path(__file__).parents[2] / "tools" / "import_tales.py"))
     assert tool["read_runs"](tmp_path) == {ZORK: 15.0}
-    sources = read_sources()
+    sources = load_sources()
     written = ",\n".join(map(tool["write_source"], sources))
     assert f"[\n{written}\n]\n" == tool["SOURCES"].read_text()
 

@@ -8,7 +8,6 @@ import pytest
 from rich.console import Console
 
 from pz_bench import report
-from pz_bench.commands.cell_grid import draw_grid
 from pz_bench.layout import TableLayout
 from pz_bench.matrix import load_matrix
 from pz_bench.matrix.selection import Selection
@@ -163,21 +162,12 @@ def test_terminal_folds_the_details_of_a_titled_table(make_cell):
     assert "84 % searched" in texts[1]
 
 
-def test_page_has_three_warnings_and_no_training_log(make_cell):
+def test_page_has_all_warnings_and_no_training_log(make_cell):
     agent = replace(make_cell("a.py:A", LINE, [1, 0]), warnings=("one", "two", "three", "fourth"))
     trained = replace(make_cell("grpo", LINE, [1, 0], model="tiny"), warnings=("slow step",))
     board = report.build([agent, trained], "s")
-    notes, _, warnings = to_markdown(board).partition("Warnings (3)")
-    assert "fourth" in notes
+    notes, _, warnings = to_markdown(board).partition("Warnings (4)")
+    assert "fourth" in warnings
     assert "three" in warnings
     assert "slow step" not in notes + warnings
     assert "slow step" in report.as_json(board)
-
-
-def test_terminal_grid_has_a_line_for_each_label(tmp_path):
-    players = {"random": LINE, "expert": "pz/Countdown-v0"}
-    rows = [{"label": "mine", "algorithms": [a], "environments": [e]} for a, e in players.items()]
-    selection = Selection(load_matrix({"rows": rows}))
-    jobs = selection.plan_jobs(tmp_path, selection.cells, False, ())
-    _, line = draw_grid(jobs, {}, 100, 40)
-    assert line.plain.split() == ["mine", "0/1", "0/1"]

@@ -89,9 +89,9 @@ def test_the_first_letters_of_a_cell_are_enough(runs):
     assert [episode.episode for episode in shown.episodes] == [1]
 
 
-def test_find_keeps_only_failed_episodes(runs):
-    cell = view.find(runs, identifier(runs), failed_only=True)
-    assert cell.episodes == view.find(runs, f"{identifier(runs)}:1").episodes
+def test_only_failed_episodes_are_kept(runs):
+    cell = view.keep_failed(view.find(runs, identifier(runs)))
+    assert [episode.episode for episode in cell.episodes] == [1]
 
 
 def test_what_succeeded_can_be_left_out(runs):

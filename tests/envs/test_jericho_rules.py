@@ -22,7 +22,7 @@ from tiny_story import (
     say_above,
 )
 
-from pz_bench.report.content.published import read_sources
+from pz_bench.anchors import load_sources
 from pz_envs import datasets
 from pz_envs._formats import CACHE_FORMAT, FORMAT_VERSION
 from pz_envs.jericho import engine
@@ -178,7 +178,7 @@ def test_lights_are_tried_in_the_dark_alone():
 
 
 def test_no_published_figure_is_above_the_maximum():
-    for source in read_sources():
+    for source in load_sources():
         for system, row in source["rows"].items():
             for name, value in row.items():
                 most = {"percent": 100, "share": 1}.get(source["unit"]) or source["most"][name]

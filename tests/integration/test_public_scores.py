@@ -46,7 +46,7 @@ def test_eval_takes_the_games_limit_or_pays_at_its_own_and_says_so(flag, score):
 def test_status_has_the_tables_mean_over_episodes(tmp_path):
     value = measure("random", "pz/NumberLine-v0", 40, runs := tmp_path / "runs")
     status = read_status(runs, *list_cells(runs))
-    assert status.task_success == pytest.approx(value, abs=1e-6) == status.success
+    assert status.success == pytest.approx(value, abs=1e-6)
 
 
 def test_a_notebooks_game_gets_text_in_the_cells_process(tmp_path, monkeypatch):

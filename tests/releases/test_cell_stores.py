@@ -9,12 +9,8 @@ import pytest
 from stored_samples import list_formats
 
 import pz_bench
-from pz_bench import report, runner, store
-from pz_bench.cell import CellSpec, identity
+from pz_bench import report, store
 from pz_bench.cli import main
-from pz_bench.matrix import Matrix, expand
-from pz_bench.matrix.suites import update_suite
-from pz_bench.store.merge import merge
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs._version import VERSION
 
@@ -164,40 +160,6 @@ def test_a_newer_last_episode_is_not_dropped_as_a_torn_line(open_sample):
     with pytest.raises(NewerFormatError, match="line 4"):
         store.EpisodeLog(folder)
     assert files_in(folder) == files
-
-
-def write_grid(runs, seed, format):
-    """Store a suite `grid` of one cell. Up to format 7, it does not name Zork's release."""
-    spec = CellSpec(algorithm="random", env="pz/Math-v0", seed=seed)
-    kwargs = {"release": 119} if format > 7 else {}
-    zork = CellSpec(algorithm="random", env="pz/Zork1-v0", env_kwargs=kwargs)
-    cell = store.SuiteCell(store.create_cell(runs, spec, identity(spec)).name, spec)
-    suite = store.Suite("grid", "Seven methods in six environments", (cell,), (zork,))
-    store.write_suite(runs, suite)
-    path = store.suite_path(runs, "grid")
-    path.write_text(json.dumps(json.loads(path.read_text()) | {FORMAT_KEY: format}))
-    return suite
-
-
-@pytest.mark.parametrize("order", [("7", "12"), ("12", "7")])
-def test_merge_keeps_the_grid_of_0_7_apart(order, tmp_path):
-    suites = {name: write_grid(tmp_path / name, int(name), int(name)) for name in order}
-    runs = tmp_path / "runs"
-    for name in order * 2:
-        merge(runs, tmp_path / name)
-    assert store.read_suite(runs, "grid") == suites["12"]
-    assert store.read_suite(runs, "grid-0.7.0").cells == suites["7"].cells
-
-
-def test_a_run_of_grid_keeps_the_grid_of_0_7_apart(tmp_path, caplog):
-    old = write_grid(tmp_path, 1, 7)
-    matrix = Matrix(name="grid", rows=[{"algorithms": ["random"], "environments": ["pz/Math-v0"]}])
-    first, *others = expand(matrix)
-    (job,) = runner.plan(tmp_path, [first])
-    update_suite(tmp_path, matrix, [job], others, by_hand=False)
-    assert [cell.id for cell in store.read_suite(tmp_path, "grid").cells] == [job.id]
-    assert store.read_suite(tmp_path, "grid-0.7.0").cells == old.cells
-    assert "now the suite grid-0.7.0" in caplog.text
 
 
 def test_a_pickled_cell_keeps_its_fields():

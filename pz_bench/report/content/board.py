@@ -14,7 +14,7 @@ from pathlib import Path
 from pz_bench.claims import Size, Verdict
 from pz_bench.scores import Comparison, Metric, Score
 from pz_bench.scores.returns import ReturnRange
-from pz_bench.stats import Aggregate, Standing
+from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
 from pz_envs._editions import OTHER_DATA
 from pz_envs.pickles import pickle_by_names
@@ -122,7 +122,6 @@ class Row:
         reason: why the row is not complete over the whole suite. ``macro``, ``task_mean``,
             ``aggregate`` and ``profile`` are then None.
         scores: one for each environment that the row has cells on, in the order of the columns.
-        standing: its possible ranks; None unless all ranked rows share their environments.
         task_mean: the mean in which each environment counts once.
         families: one for each family with several environments, all of them finished.
         shared_mean: the macro mean over ``Leaderboard.shared``.
@@ -156,7 +155,6 @@ class Row:
     reason: str | None
     macro: Macro | None
     scores: tuple[Score, ...]
-    standing: Standing | None = None
     task_mean: float | None = None
     aggregate: Aggregate | None = None
     families: tuple[FamilyMean, ...] = ()
@@ -206,14 +204,13 @@ class Curve:
     ``values`` are success rates in 0..1 (``measure`` ``success``), rewards an episode in the
     environment's units (``reward``), or the probability that the model gave an expert's token
     before it learned from it (``imitation``, a geometric mean). Each is the mean over the steps up
-    to its place in ``steps``. ``tokens`` (sampled) and ``hours`` (wall clock) are cumulative; empty
-    where they were not recorded. ``low`` and ``high`` are the lowest and the highest seed at each
+    to its place in ``steps``. ``low`` and ``high`` are the lowest and the highest seed at each
     point. ``evaluations`` has (step, value) of the evaluations during training, in the unit of
     ``values``; the score in the table has another protocol and is not among them. ``episodes``
     (played so far) has a number for each of ``steps`` and ``evaluation_episodes`` for each
-    evaluation; both are empty where that is not known. ``start`` is the mean of the first tenth of
-    the steps, which began with ``model``; None without a language model. ``evaluation_start`` is
-    what that model scored untrained under the evaluations' protocol; None if no row measured it.
+    evaluation; both are empty where that is not known. ``model`` is the language model that the
+    training began with, if there is one. ``evaluation_start`` is what that model scored untrained
+    under the evaluations' protocol; None if no row measured it.
     ``turn_limit`` is set where a training episode had fewer turns than an evaluated one.
     ``evaluation_bands`` has the lowest and the highest seed of each evaluation.
     """
@@ -223,8 +220,6 @@ class Curve:
     measure: str
     seeds: int
     steps: tuple[float, ...]
-    tokens: tuple[float, ...]
-    hours: tuple[float, ...]
     values: tuple[float, ...]
     low: tuple[float, ...] = ()
     high: tuple[float, ...] = ()
@@ -233,7 +228,6 @@ class Curve:
     episodes: tuple[float, ...] = ()
     evaluation_episodes: tuple[float, ...] = ()
     model: str | None = None
-    start: float | None = None
     evaluation_start: float | None = None
     evaluation_bands: tuple[tuple[float, float], ...] = ()
 

@@ -35,8 +35,7 @@ MEASURES = {
 """What an axis calls each ``Curve.measure``; the braces take "training" or "evaluation"."""
 
 Training = Sequence[Mapping[str, float]]
-"""One mapping a step: ``step``, ``reward``, and where known ``success``, ``sampled_tokens`` and
-``seconds``."""
+"""One mapping a step: ``step``, ``reward``, and where known ``success`` and ``sampled_tokens``."""
 
 _MOST_HELD_OUT_POINTS = 60
 _HELD_OUT_POINTS = "evaluator_step/reward_mean"
@@ -55,14 +54,8 @@ def read_training(folder: Path) -> list[dict[str, float]]:
     Raises:
         DataError: a line that is not the last is broken.
     """
-    metrics, timings = (
-        [line for line, _ in store.parse_lines(folder / "train" / name, folder, parse_json)]
-        for name in ("metrics.jsonl", "timings.jsonl")
-    )
-    steps: dict[int, dict[str, float]] = {int(line["step"]): line for line in metrics}
-    for line in timings:
-        if int(line["step"]) in steps:
-            steps[int(line["step"])]["seconds"] = line.get("seconds", 0.0)
+    lines = store.parse_lines(folder / store.TRAIN / "metrics.jsonl", folder, parse_json)
+    steps: dict[int, dict[str, float]] = {int(line["step"]): line for line, _ in lines}
     return [steps[step] for step in sorted(steps)]
 
 
@@ -99,11 +92,9 @@ def learning_curve(
     if spec.model is None:
         return curve
     model = f"sft · {model_name(spec.model)}" if spec.sft else model_name(spec.model)
-    # One step alone has too few tasks for a level.
-    start = rounded(float(np.mean(curve.values[: math.ceil(len(curve.values) / 10)])))
     counts = [int(line["eval_episodes"]) for line in seeds[0] if "eval_episodes" in line]
     untrained = _as_in_training(cells[0], column, counts[0], curve.measure) if counts else None
-    return replace(curve, model=model, start=start, evaluation_start=untrained)
+    return replace(curve, model=model, evaluation_start=untrained)
 
 
 def add_training_totals(
@@ -333,12 +324,9 @@ def average_curves(
         values = np.array(lines, np.float64)
         return values if np.isfinite(values).all() else None
 
-    def at_ends(name: str, *, cumulative: bool, unit: float = 1.0) -> tuple[float, ...]:
+    def at_ends(name: str) -> tuple[float, ...]:
         values = by_seed(name)
-        if values is None:
-            return ()
-        means = np.cumsum(values.mean(axis=0)) if cumulative else values.mean(axis=0)
-        return tuple(map(rounded, means[ends - 1] / unit))
+        return () if values is None else tuple(map(rounded, values.mean(axis=0)[ends - 1]))
 
     measure = "success" if metric == "success" and by_seed("success") is not None else "reward"
     values = by_seed("loss" if imitates else measure)
@@ -357,15 +345,13 @@ def average_curves(
         environment,
         measure,
         len(trained),
-        steps=at_ends("step", cumulative=False),
-        tokens=at_ends("sampled_tokens", cumulative=True),
-        hours=at_ends("seconds", cumulative=True, unit=3600),
+        steps=at_ends("step"),
         values=tuple(map(rounded, np.add.reduceat(means, starts) / (ends - starts))),
         low=tuple(map(rounded, points.min(axis=0))),
         high=tuple(map(rounded, points.max(axis=0))),
         evaluations=evaluations,
         evaluation_bands=tuple((rounded(min(own)), rounded(max(own))) for _, own in evaluated),
-        episodes=at_ends(PLAYED, cumulative=False),
+        episodes=at_ends(PLAYED),
         evaluation_episodes=()
         if played is None
         else tuple(map(rounded, np.interp(at, steps, played.mean(axis=0)))),

@@ -20,12 +20,13 @@ from typing import Any
 
 from pz_agents import algorithms
 from pz_agents.algorithms import TRAINERS
+from pz_agents.config.origins import flatten_settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.methods import list_spellings
 from pz_agents.models.files.folders import folder_label
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench import scores
-from pz_bench.cell import CellSpec, canonical, flatten_settings, short_model
+from pz_bench.cell import CellSpec, canonical, short_model
 from pz_bench.cell.contents import locate, map_texts, texts_in
 from pz_bench.cell.places import map_paths
 from pz_bench.cell.revisions import is_before
@@ -40,6 +41,7 @@ from pz_envs.families import _Edition
 
 EARLIER_MARK = "[earlier tasks]"
 
+_OPTIONS = re.compile(r"(?<![\w.])options\.")
 _TEST_SPLITS = {"valid_seen": "seen", "valid_unseen": "unseen"}
 
 
@@ -273,41 +275,6 @@ def _name_rows(
     ]
 
 
-def name_arms(rows: Mapping[str, Sequence[CellResult]]) -> dict[str, str]:
-    """Return each label with only the options in which its row differs from the other arms.
-
-    The arms of an ablation are the rows of one player and model. A label has all of a row's
-    ``options``, or of any other group of settings, as soon as one of them differs.
-    """
-    players: dict[tuple[str, str | None], dict[str, dict[str, Any]]] = {}
-    for label, (cell, *_) in rows.items():
-        player = player_name(cell), cell.spec._named_model
-        players.setdefault(player, {})[label] = player_settings(cell)
-    names = {}
-    for arms in players.values():
-        shared = set.intersection(*(set(flatten_settings(arm)) for arm in arms.values()))
-        for label, settings in arms.items():
-            names[label] = _drop_shared(label, settings, shared)
-    uses = Counter([*names.values(), *(label for label in names if names[label] != label)])
-    return {label: name if uses[name] == 1 else label for label, name in names.items()}
-
-
-def _drop_shared(
-    label: str, settings: Mapping[str, Any], shared: Container[tuple[str, str]]
-) -> str:
-    """Return ``label`` with each group of ``settings`` cut to what is not ``shared``."""
-    for group, values in settings.items():
-        if isinstance(values, Mapping):
-            differing = {
-                key.removeprefix("options."): json.loads(value)
-                for key, value in flatten_settings(values, f"{group}.")
-                if (key, value) not in shared
-            }
-            text = settings_text(differing) or f"default {group}"
-            label = label.replace(settings_text({group: values}), text)
-    return label
-
-
 def cells_by_row(
     lines: Mapping[str, Mapping[str, list[CellResult]]],
 ) -> dict[str, list[CellResult]]:
@@ -355,11 +322,8 @@ def _find_arms(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]
     player, bracket, options = name.partition(" (")
     if not bracket:
         return []
-    return [
-        label
-        for label, arm in sorted(name_arms(rows).items())
-        if arm == name or (bracket + options in arm and find_rows({label: rows[label]}, player))
-    ]
+    named = (label for label in sorted(rows) if bracket + options in label)
+    return [label for label in named if find_rows({label: rows[label]}, player)]
 
 
 def find_named_row(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
@@ -463,11 +427,16 @@ def _places(cells: Sequence[CellResult]) -> list[list[CellResult]]:
     return list(places.values())
 
 
+def _list_settings(cell: CellResult) -> dict[str, Any]:
+    """Return ``player_settings`` by their dotted names."""
+    return {".".join(path): value for path, value in flatten_settings(player_settings(cell))}
+
+
 def _differing(cells: Sequence[CellResult]) -> set[str]:
     """Return the settings that differ between two cells of the same environment and seed."""
     names: set[str] = set()
     for place in _places(cells):
-        settings = [player_settings(cell) for cell in place]
+        settings = [_list_settings(cell) for cell in place]
         names |= {
             name
             for name in set().union(*settings)
@@ -481,12 +450,12 @@ def _by_settings(cells: Sequence[CellResult]) -> dict[str, list[CellResult]]:
     differing = _differing(cells)
 
     def settings(cell: CellResult) -> dict[str, Any]:
-        return {name: value for name, value in player_settings(cell).items() if name in differing}
+        return {name: value for name, value in _list_settings(cell).items() if name in differing}
 
     groups = group_cells(cells, lambda cell: canonical(settings(cell)))
     variants = [groups[key] for key in sorted(groups)]
     # Paths that differ only in their folders have one text.
-    texts = [settings_text(settings(variant[0])) for variant in variants]
+    texts = [_OPTIONS.sub("", settings_text(settings(variant[0]))) for variant in variants]
     return {
         text if texts.count(text) == 1 else f"{text} #{texts[: index + 1].count(text)}": variant
         for index, (text, variant) in enumerate(zip(texts, variants, strict=True))

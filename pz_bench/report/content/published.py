@@ -63,7 +63,7 @@ def column_figures(name: str, cells: Sequence[CellResult]) -> list[Published]:
 
 def _is_same_measure(figure: Published, env_id: str, turn_limits: set[int]) -> bool:
     """Return whether a figure is a mean final score, with one of these turn limits."""
-    source = next(source for source in read_sources() if source["key"] == figure.source)
+    source = next(source for source in load_sources() if source["key"] == figure.source)
     name = f"{figure.system} @ {figure.environment}"
     if any(fnmatch.fnmatchcase(name, glob) for glob in source.get("other_measure", ())):
         return False
@@ -81,7 +81,7 @@ def published_figures(environments: Iterable[str]) -> tuple[Published, ...]:
     return tuple(
         figure
         for name in environments
-        for source in read_sources()
+        for source in load_sources()
         for figure in sorted(
             _figures_of(source, name),
             key=lambda figure: (-(figure.value or 0.0), -(figure.success or 0.0), figure.system),
@@ -117,11 +117,6 @@ def published_methods(
         is_main = method in means and (method["main"] or is_best)
         if points:
             yield PublishedMethod(**method | {"points": points, "main": is_main})
-
-
-def read_sources() -> tuple[Mapping[str, Any], ...]:
-    """Return the sources of published figures: key, source, protocol, how checked, and figures."""
-    return load_sources()
 
 
 def _figures_of(source: Mapping[str, Any], environment: str) -> Iterator[Published]:

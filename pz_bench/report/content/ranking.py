@@ -124,7 +124,7 @@ def rank_rows(
     table = _order([row for row in table if row.label not in unranked], counted, environments)
     tests = _test_pairs(table, counted, lines, environments, listed)
     comparisons = tuple(test.comparison for test in tests)
-    table = _rank(table, comparisons, has_standing=bool(shared) and len(table) > 1)
+    table = _rank(table, comparisons)
     leads = tuple(_leads(table, tests))
     played = {
         row.label: {score.environment: score for score in row.scores if score.value is not None}
@@ -229,7 +229,7 @@ def _test_pairs(
     return [MeanComparison(c, test.environments) for c, test in zip(corrected, tests, strict=True)]
 
 
-def _rank(rows: Sequence[Row], tests: Sequence[Comparison], *, has_standing: bool) -> list[Row]:
+def _rank(rows: Sequence[Row], tests: Sequence[Comparison]) -> list[Row]:
     """Return the rows with ranks, wins and ties; those of one rank keep their order."""
     positions = {row.label: index for index, row in enumerate(rows)}
     beats, met = np.zeros((2, len(rows), len(rows)), dtype=bool)
@@ -248,7 +248,6 @@ def _rank(rows: Sequence[Row], tests: Sequence[Comparison], *, has_standing: boo
     ranked = []
     for index, (row, rank) in enumerate(zip(rows, ranks, strict=True)):
         wins, rivals = int(beats[index].sum()), np.flatnonzero(met[index]).tolist()
-        standing = stats.Standing(rank, len(rows) - wins, 1 + sorted(set(ranks)).index(rank))
         ranked.append(
             replace(
                 row,
@@ -256,7 +255,6 @@ def _rank(rows: Sequence[Row], tests: Sequence[Comparison], *, has_standing: boo
                 wins=wins,
                 rivals=len(rivals),
                 ties=tuple(rows[rival].label for rival in rivals if ranks[rival] == rank),
-                standing=standing if has_standing else None,
             )
         )
     return sorted(ranked, key=lambda row: row.rank or 0)

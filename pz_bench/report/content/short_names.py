@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from pz_bench.report.content.board import Row
@@ -13,16 +13,13 @@ _FILE = re.compile(r"^(sft\+)?[\w.-]+\.py:")
 _CHOOSE = " [choose]"
 
 
-def shorten_rows(rows: Sequence[Row], arms: Mapping[str, str]) -> list[Row]:
-    """Return the rows with ``short``; rows that would get the same name keep their labels.
-
-    ``arms`` has the result of ``name_arms``.
-    """
+def shorten_rows(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows with ``short``; rows that would get the same name keep their labels."""
     model = _common_model(rows)
     all_choose = all(_CHOOSE in row.label for row in rows if row.model)
 
     def shorten(row: Row) -> str:
-        name = _FILE.sub(r"\1", arms[row.label])
+        name = _FILE.sub(r"\1", row.label)
         name = name.replace(f" · {model}", "") if row.model and model else name
         return name.replace(_CHOOSE, "") if all_choose else name
 

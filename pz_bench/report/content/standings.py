@@ -14,7 +14,7 @@ from pz_bench.anchors import find_sources
 from pz_bench.layout import PublishedRow
 from pz_bench.protocol.schema import TEMPLATED, Game, Reference
 from pz_bench.report.content.board import Leaderboard, Line, Placing, Standings, StandingTable
-from pz_bench.report.content.names import cells_by_row, name_arms, stand_in
+from pz_bench.report.content.names import cells_by_row, stand_in
 from pz_bench.report.prose.lists import listed
 from pz_bench.scores import MAX_FAILURES, portable, rounded, rounded_or_none, standing
 from pz_bench.scores.eligibility import count_failures, is_open, list_faults
@@ -51,10 +51,9 @@ def add_standings(
     tables: dict[tuple[str, ...], list[_Played]] = {}
     notes = []
     other_measures: dict[str, list[str]] = {}
-    arms = name_arms(cells_by_row(lines))
     for label, line in sorted(lines.items()):
         cells = [replace(c, episodes=episodes[c.id]) for column in line.values() for c in column]
-        played = _read_row(label, arms[label].removeprefix(f"{TEMPLATED} · "), cells, reference)
+        played = _read_row(label, label.removeprefix(f"{TEMPLATED} · "), cells, reference)
         finished = [game for game in reference.games if game.name in played.cells]
         games = _find_comparable(finished, others, reference)
         if played.measure:

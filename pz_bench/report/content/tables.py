@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from pz_bench import scores
+from pz_bench.anchors import load_sources
 from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard
 from pz_bench.report.content.cells import (
     link,
@@ -26,7 +27,6 @@ from pz_bench.report.content.headline import (
     headline_columns,
     turn,
 )
-from pz_bench.report.content.published import read_sources
 from pz_bench.report.content.replication import replication_section
 from pz_bench.stats import ENOUGH_SEEDS, Aggregate
 from pz_bench.texttable import (
@@ -240,7 +240,7 @@ def published_sources(board: Leaderboard) -> list[str]:
     used = {figure.source for figure in board.published}
     return [
         "{key}: {source}. Protocol: {protocol}. Checked: {verified}.".format(**source)
-        for source in read_sources()
+        for source in load_sources()
         if source["key"] in used
     ]
 

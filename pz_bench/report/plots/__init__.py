@@ -1,4 +1,4 @@
-"""Plots of a leaderboard: scores, scores by sampled tokens, performance profiles, learning curves.
+"""Plots of a leaderboard: scores, performance profiles, learning curves.
 
 Bars are of the macro mean, of families and of environments, sorted; what is not ranked is hatched.
 A profile shows, for each score, the share of runs (seed x environment) above it: Agarwal et al.
@@ -8,18 +8,16 @@ A panel shows the references and the best rows; the tables hold all.
 
 from __future__ import annotations
 
-import math
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from matplotlib.figure import Figure
-from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
+from matplotlib.ticker import FixedLocator
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
-from pz_bench.report.content.cells import metric_name, points_text, unit_name, write_share
+from pz_bench.report.content.cells import points_text, unit_name, write_share
 from pz_bench.report.content.headline import headline_columns
 from pz_bench.report.drawings import draw_once
 from pz_bench.report.plots import canvas
@@ -33,10 +31,9 @@ from pz_bench.report.plots.curves import (
 )
 from pz_bench.report.plots.simulations import list_searched_columns, plot_simulations
 from pz_bench.stats import ENOUGH_SEEDS
-from pz_bench.texttable import amount, percent
+from pz_bench.texttable import percent
 
 _FORMATS = {"svg": canvas.svg, "png": canvas.png, "pdf": canvas.pdf}
-_MARKERS = "os^vP"
 _BAR_LINE = 0.24
 """Inches from one bar to the next."""
 
@@ -70,9 +67,7 @@ def _list_plots(board: Leaderboard) -> Iterator[tuple[str, Plot]]:
     groups: list[Group] = [None] if board.has_percent_mean(board.shared) else []
     groups += [*board.averaged_families, *columns]
     if scored := [group for group in groups if _bars(board, group)]:
-        yield "scores", _plot_bars(_bars_figure, board, scored)
-    if sampled := [column for column in columns if _points(board, column)]:
-        yield "cost", _plot_bars(_cost_figure, board, sampled)
+        yield "scores", _plot_bars(board, scored)
     if searched := list_searched_columns(board):
         yield "simulations", plot_simulations(board, searched)
     if _profiled(board):
@@ -83,11 +78,11 @@ def _list_plots(board: Leaderboard) -> Iterator[tuple[str, Plot]]:
         yield "evaluations", plot_curves(evaluation_figure, board, evaluated)
 
 
-def _plot_bars(draw: Callable[..., Figure], board: Leaderboard, groups: Sequence[Group]) -> Plot:
-    """Return the plot that ``draw`` makes of the scores in these groups."""
+def _plot_bars(board: Leaderboard, groups: Sequence[Group]) -> Plot:
+    """Return the plot of the scores in these groups."""
     panels = [(group, _title(board, group), _bars(board, group)) for group in groups]
     labels = {bar.label for *_, bars in panels for bar in bars}
-    return Plot(partial(draw, board, groups), (panels, canvas.describe_rows(board, labels)))
+    return Plot(partial(_bars_figure, board, groups), (panels, canvas.describe_rows(board, labels)))
 
 
 def _plot_profiles(board: Leaderboard) -> Plot:
@@ -104,9 +99,8 @@ class _Bar:
     low: float | None
     high: float | None
     anchor: bool
-    ranked: bool = True
-    tokens: float = 0.0
-    text: str = ""
+    ranked: bool
+    text: str
 
 
 def _bars(board: Leaderboard, group: Group) -> list[_Bar]:
@@ -128,25 +122,16 @@ def _bar(row: Row, group: Group) -> _Bar | None:
         if score is None or score.value is None:
             return None
         ranked = score.status == "ranked" and not row.earlier_tasks and not row.too_few
-        tokens = score.sampled_tokens or 0.0
         text = (
             points_text(score.score or 0.0) if group.max_points else write_share(group, score.value)
         )
-        return _Bar(row.label, score.value, score.low, score.high, row.anchor, ranked, tokens, text)
+        return _Bar(row.label, score.value, score.low, score.high, row.anchor, ranked, text)
     families = {mean.family: mean for mean in row.families}
     mean = row.shared_mean if group is None else families.get(group)
     if mean is None:
         return None
     ranked = not row.earlier_tasks and not row.too_few
-    return _Bar(
-        row.label, mean.mean, mean.low, mean.high, row.anchor, ranked, text=percent(mean.mean)
-    )
-
-
-def _points(board: Leaderboard, environment: Environment) -> list[_Bar]:
-    """Return the rows that sampled tokens; a single one has nothing to be compared with."""
-    points = _best([bar for bar in _bars(board, environment) if bar.tokens > 0])
-    return points if len(points) > 1 else []
+    return _Bar(row.label, mean.mean, mean.low, mean.high, row.anchor, ranked, percent(mean.mean))
 
 
 def _bars_figure(board: Leaderboard, groups: Sequence[Group]) -> Figure:
@@ -198,54 +183,6 @@ def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     finish(axes, _title(board, group), grid="x")
 
 
-def _cost_figure(board: Leaderboard, environments: Sequence[Environment]) -> Figure:
-    """Return a figure with a panel of score against sampled tokens for each environment."""
-    panels = [_best(_bars(board, environment)) for environment in environments]
-    figure, grid = canvas.line_sheet(
-        [[board.row_names[bar.label] for bar in bars] for bars in panels]
-    )
-    for axes, environment, bars in zip(grid, environments, panels, strict=True):
-        _draw_cost(axes, board, bars)
-        unit = "% of its range" if environment.returns or environment.max_points else "%"
-        axes.set_ylabel(f"{metric_name(environment).lower()}, {unit}")
-        finish(axes, canvas.name(environment.heading), grid="y")
-    return figure
-
-
-def _draw_cost(axes: Any, board: Leaderboard, bars: Sequence[_Bar]) -> None:
-    """Draw a point for each row that samples tokens, and a level line for each other row."""
-    labels = [bar.label for bar in bars]
-    styles, uses, handles = canvas.line_styles(board, labels), Counter[str](), []
-    for bar in bars:
-        colour, height = styles[bar.label]["color"], 100 * bar.value
-        if bar.tokens == 0:
-            handles.append(axes.axhline(height, **styles[bar.label]))
-            continue
-        point = axes.errorbar(
-            bar.tokens,
-            height,
-            yerr=_sides([bar]),
-            linestyle="none",
-            elinewidth=1.2,
-            marker=_MARKERS[uses[colour] % len(_MARKERS)],
-            color=colour,
-            markerfacecolor=colour if bar.ranked else "none",
-        )
-        handles.append(point.lines[0])
-        uses[colour] += 1
-    tokens = [bar.tokens for bar in bars if bar.tokens > 0]
-    low, high = min(tokens) / 2.2, max(tokens) * 2.2
-    axes.set_xscale("log")
-    axes.set_xlim(low, high)
-    axes.set_ylim(-4, 104)
-    axes.xaxis.set_major_locator(FixedLocator(_ticks(low, high)))
-    axes.xaxis.set_minor_locator(NullLocator())
-    axes.xaxis.set_major_formatter(FuncFormatter(lambda number, _: amount(number)))
-    axes.yaxis.set_major_locator(FixedLocator([0, 25, 50, 75, 100]))
-    axes.set_xlabel("sampled tokens per episode")
-    canvas.legend(axes, handles, canvas.row_names(board, labels))
-
-
 def _sides(bars: Sequence[_Bar]) -> list[list[float]]:
     """Return how far the intervals reach down and up, in percent; 0 where there is none."""
     return [
@@ -284,14 +221,3 @@ def _profile_figure(board: Leaderboard) -> Figure:
     finish(axes, _profile_title(rows), grid="both")
     canvas.legend(axes, lines, canvas.row_names(board, labels))
     return figure
-
-
-def _ticks(low: float, high: float) -> list[float]:
-    """Return about three round numbers between the ends of a logarithmic axis."""
-    tens = range(math.floor(math.log10(low)), math.ceil(math.log10(high)) + 1)
-    for steps in ((1,), (1, 3), (1, 2, 5), (1, 1.5, 2, 3, 4, 5, 6, 8)):
-        numbers = [step * 10.0**ten for ten in tens for step in steps]
-        inside = [number for number in numbers if low <= number <= high]
-        if len(inside) >= 3:
-            break
-    return inside

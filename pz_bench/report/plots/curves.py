@@ -2,16 +2,14 @@
 
 A panel has one protocol: training episodes, or the evaluations during training. Its axis is the
 episodes played, since a step means something else in each method. A band goes from the lowest to
-the highest seed, and a level line marks the starting model. Percentages all have one scale, and
-so have rewards up to 1. Curves by steps, sampled tokens and hours are in the leaderboard's JSON. A
-table of games shows its evaluations by environment steps, because its training episodes explore.
+the highest seed. Percentages all have one scale, and so have rewards up to 1. A table of games
+shows its evaluations by environment steps, because its training episodes explore.
 """
 
 from __future__ import annotations
 
 import functools
-import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
@@ -29,7 +27,6 @@ _LEAST_SPAN = 0.2
 _FEWEST_TO_SMOOTH = 8
 _MOST_IN_A_PANEL = 6
 _MOST_SMALL_PANELS = 28
-_START_DASHES = ("dashed", "dotted", "dashdot")
 
 
 def trained_environments(board: Leaderboard) -> list[str]:
@@ -151,27 +148,10 @@ def _evaluated(board: Leaderboard, environment: str) -> list[Curve]:
     return [c for n, c in enumerate(curves) if n < canvas.MOST_ROWS or c.row in controls]
 
 
-def _starts(curves: Sequence[Curve]) -> dict[str, float]:
-    """Return legend -> level of each starting model, a mean over the rows that began with it."""
-    levels: dict[str, list[float]] = {}
-    for curve in curves:
-        if curve.start is not None:
-            levels.setdefault(f"{curve.model} at the start", []).append(curve.start)
-    return {name: float(np.mean(levels[name])) for name in sorted(levels)}
-
-
-def _draw_levels(axes: Any, levels: Iterable[float]) -> list[Any]:
-    return [
-        axes.axhline(level, color=canvas.INK, linewidth=1.0, linestyle=dashes)
-        for level, dashes in zip(levels, itertools.cycle(_START_DASHES))
-    ]
-
-
 def _labels(board: Leaderboard, environment: str) -> list[str]:
     """Return the names in one panel's legend."""
     if not board.held_out_curves:
-        trained = _curves(board, environment)
-        return [*(board.row_names[curve.row] for curve in trained), *_starts(trained)]
+        return [board.row_names[curve.row] for curve in _curves(board, environment)]
     curves = _held_out_curves(board, environment)
     return [*(board.row_names[curve.row] for curve in curves), *_random_levels(board, environment)]
 
@@ -274,12 +254,10 @@ def _draw(axes: Any, board: Leaderboard, curves: Sequence[Curve]) -> None:
         if curve.seeds > 1:
             band = (scale * smooth(values) for values in (curve.low, curve.high))
             axes.fill_between(at, *band, color=style["color"], alpha=opacity, linewidth=0)
-    starts = _starts(curves)
-    lines += _draw_levels(axes, [scale * level for level in starts.values()])
     _finish(axes, board, curves, "training")
     if limits := [curve.turn_limit for curve in curves if curve.turn_limit]:
         axes.set_xlabel(f"{axes.get_xlabel()} (turn limit {number_range(limits)})")
-    canvas.legend(axes, lines, canvas.row_names(board, [*labels, *starts]))
+    canvas.legend(axes, lines, canvas.row_names(board, labels))
 
 
 def _finish(axes: Any, board: Leaderboard, curves: Sequence[Curve], protocol: str) -> None:

@@ -23,7 +23,6 @@ def list_caveats(board: Leaderboard) -> list[str]:
         *findings.further_findings(board),
         *(split_sentences(lack.sentence)[0] for lack in list_lacks(board)),
         *warnings.shown,
-        *warnings.lesser,
         *(footnotes.notes(board, board.columns) if board._has_standing else ()),
         *describe_left_out(board),
     ]

@@ -28,7 +28,6 @@ from pz_envs._version import version_key
 MANY_CUT = 0.05
 """Share of cut replies or episodes from which a table warns."""
 
-_MOST_WARNINGS = 3
 
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 
@@ -192,21 +191,18 @@ def _by_environment(board: Leaderboard, count: Callable[[Score], int]) -> str:
 
 
 class PageWarnings(NamedTuple):
-    """The warnings that a page shows, the lesser ones for its notes, and what trainings logged."""
+    """The warnings that a page shows, and what trainings logged."""
 
     shown: list[str]
-    lesser: list[str]
     logs: list[str]
 
 
 def split_warnings(board: Leaderboard, *, advises: bool = True) -> PageWarnings:
-    """Return ``warnings`` for a page, which shows at most three."""
+    """Return ``warnings`` for a page, with the logs of trainings apart."""
     logs = tuple(remark for remark in board.warnings if isinstance(remark, TrainingLog))
     others = tuple(remark for remark in board.warnings if not isinstance(remark, TrainingLog))
-    sentences = warnings(replace(board, warnings=others), advises=advises)
     return PageWarnings(
-        shown=sentences[:_MOST_WARNINGS],
-        lesser=sentences[_MOST_WARNINGS:],
+        shown=warnings(replace(board, warnings=others), advises=advises),
         logs=list(_join_remarks(replace(board, warnings=logs), advises=True)),
     )
 
@@ -317,8 +313,6 @@ def curves_caption(board: Leaderboard) -> str:
     sentences = ["Lines: training episodes, smoothed."]
     if any(curve.seeds > 1 for curve in board.curves):
         sentences.append("Bands: from the lowest to the highest seed.")
-    if any(curve.start is not None for curve in board.curves):
-        sentences.append("Level line: the start, as a mean over the first tenth of training.")
     sentences.append(
         "Small panels show one row each, with the others in grey. The table's scores have their "
         "own tasks and protocol."

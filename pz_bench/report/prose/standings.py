@@ -12,8 +12,6 @@ from pz_bench.report.content.cells import mean_cell
 from pz_bench.report.prose.lists import listed
 from pz_bench.texttable import ABSENT, Cell, Header, Table, count, mean_text, number, percent, share
 
-DOLLARS = "Dollars"
-
 _MOST_NAMED = 3
 
 
@@ -25,7 +23,7 @@ def standing_table(standing: StandingTable) -> Table:
         Header("Place", "By the overall score"),
         Header("Model"),
         Header(OVERALL, _count_games(standing), note="%"),
-        *([Header(DOLLARS, "What the API has billed for this row")] if has_dollars else []),
+        *([Header("Dollars", "What the API has billed for this row")] if has_dollars else []),
         *(Header(name, f"{played} of {total} games", note="%") for name, played, total in groups),
     )
     lines = []

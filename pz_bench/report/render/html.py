@@ -37,6 +37,7 @@ def to_html(board: Leaderboard, drawn: Mapping[str, bytes] | None = None) -> str
         "leaderboard.html.j2",
         **_opening(board),
         caption=footnotes.curves_caption(board),
+        evaluations_caption=footnotes.evaluations_caption(board),
         definitions=definitions.definitions(board),
         episodes_page=headline.episodes_page(board) if board.origin else "",
         figures=figures,
@@ -64,11 +65,7 @@ def _opening(board: Leaderboard) -> dict[str, Any]:
         "legend": footnotes.legend(board, columns),
         "lacks": list_lacks(board),
         "are_lacks_folded": are_lacks_folded(board),
-        "notes": [
-            *warnings.lesser,
-            *findings.further_findings(board),
-            *footnotes.notes(board, columns),
-        ],
+        "notes": [*findings.further_findings(board), *footnotes.notes(board, columns)],
         "warnings": warnings.shown,
         "logs": warnings.logs,
     }

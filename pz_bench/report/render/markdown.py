@@ -29,8 +29,6 @@ _PLOTS = {
     "training": "Learning curves",
     "evaluations": "Held-out curves",
     "scores": "Scores with intervals",
-    "cost": "Score by sampled tokens",
-    "profiles": "Performance profiles",
 }
 _BAR_LETTERS = 25
 _MOST_WIDE_COLUMNS = 6
@@ -71,7 +69,7 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     if lacks and are_lacks_folded(board):
         parts.append(_fold("Not run", [lacks]))
     warnings = footnotes.split_warnings(board, advises=False)
-    notes = [*warnings.lesser, *findings.further_findings(board), *footnotes.notes(board, columns)]
+    notes = [*findings.further_findings(board), *footnotes.notes(board, columns)]
     notes += describe_left_out(board)
     if any(name.endswith("-training.svg") for name in pictures):
         notes.append(f"Learning curves. {footnotes.curves_caption(board)}")

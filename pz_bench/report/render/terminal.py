@@ -21,21 +21,16 @@ from pz_bench.report.content.headline import (
 )
 from pz_bench.report.prose import findings, footnotes
 from pz_bench.report.prose.left_out import list_lacks
-from pz_bench.report.prose.standings import DOLLARS
 from pz_bench.texttable import (
     ABSENT,
     Cell,
     Table,
     count,
     fit_table,
-    p_value,
-    signed,
-    span,
     split_interval,
 )
 from pz_envs._terminal import printable
 
-_MOST_COMPARISONS = 6
 _NOTE_WIDTH = 11
 
 
@@ -63,29 +58,13 @@ def _standings(board: Leaderboard) -> Iterator[RenderableType]:
     if not (sections := standing_sections(board)):
         return
     for section in sections:
-        yield _Standing(board.title, section.table)
+        always = 1 + [head.text for head in section.table.headers].index(OVERALL)
+        yield fit_table(board.title, section.table, always)
         yield from filter(None, [Text(printable(section.note), style="dim")])
     yield Text(printable(footnotes.legend(board, ())), style="dim")
     if warnings := footnotes.warnings(board):
         yield Text(f"{count(len(warnings), 'warning')}: --details", style="yellow")
     yield Text(printable(" ".join(findings.opening(board))), style="bold")
-
-
-@dataclass(frozen=True, slots=True)
-class _Standing:
-    """A published table; on a narrow console, without the columns of its groups."""
-
-    title: str
-    table: Table
-
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        """Yield the table."""
-        always = 1 + [head.text for head in self.table.headers].index(OVERALL)
-        form = fit_table(self.title, self.table, always)
-        if not form.fits(console, options.max_width):
-            kept = range(always + (DOLLARS in form.names))
-            form = fit_table(self.title, self.table.select(kept), always)
-        yield form
 
 
 def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
@@ -113,26 +92,12 @@ def _answer(board: Leaderboard) -> Iterator[Text]:
 
 
 def _details(board: Leaderboard) -> list[tuple[str, str]]:
-    """Return (text, style) of the notes, warnings and comparisons, and of the findings last."""
+    """Return (text, style) of the notes and warnings, and of the findings last."""
     notes = [*footnotes.marks(board, board.columns), *footnotes.notes(board, board.columns)]
     lines = [(note, "dim") for note in notes]
     lines += [(f"Warning: {warning}", "yellow") for warning in footnotes.warnings(board)]
     for sentence, command in list_lacks(board):
         lines.append((f"{sentence}  →  {command}" if command else sentence, "yellow"))
-    trained = [each for each in board.comparisons if each.kind in ("trained", "controls")]
-    own = [each for each in board.comparisons if each.kind == "own"]
-    for comparison in (*trained, *own) if len(trained) <= _MOST_COMPARISONS else own:
-        equals = "" if comparison.p < 0.001 else "= "
-        interval = (
-            "(no interval)" if comparison.low is None else span(comparison.low, comparison.high)
-        )
-        text = (
-            f"{board.short_names[comparison.environment]}: {comparison.row} against "
-            f"{comparison.against} {signed(comparison.difference)} points "
-            f"{interval}, p {equals}{p_value(comparison.p)}, "
-            f"Holm {p_value(comparison.p_holm)}"
-        )
-        lines.append((text, "green" if comparison.is_clear and comparison.difference > 0 else ""))
     sentences = filter(None, (board.answer, *findings.findings(board)))
     return [*lines, ("", ""), *((sentence, "bold") for sentence in sentences)]
 
