@@ -79,7 +79,7 @@ def training(folder, rewards):
     return read_training(folder)
 
 
-def test_learning_curves_are_means_over_seeds_by_steps_tokens_and_hours(make_cell, tmp_path):
+def test_learning_curves_are_means_over_seeds_by_steps(make_cell, tmp_path):
     made = [
         make_cell("grpo", COUNTDOWN, [1, 0], seed=seed, model="tiny", train={"steps": 3})
         for seed in (0, 1)
@@ -190,7 +190,6 @@ def test_a_long_training_is_averaged_over_equal_runs_of_steps():
     found = average_curves("grpo", ZORK, "score_norm", [steps])
     assert (found.measure, len(found.values)) == ("reward", MOST_POINTS)
     assert set(found.values) == {0.5}
-    assert found.tokens == found.hours == ()
 
 
 def test_a_broken_line_of_metrics_names_its_file(tmp_path):

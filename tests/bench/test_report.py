@@ -391,7 +391,6 @@ def test_equal_differences_show_a_dash_for_the_interval(make_cell):
     (row,) = tables.comparisons(board).rows
     assert [row[column].text for column in (3, 4, 8)] == ["+40.0", "–", "–"]
     assert not row[3].strong
-    assert "points (no interval), p" in terminal_text(board)
 
 
 def test_what_always_went_the_same_way_has_a_macro_interval_all_the_same(make_cell):
@@ -520,11 +519,13 @@ def test_the_page_s_links_and_drawings_refer_to_what_is_there_once(board):
             assert target[1:] in page.ids
 
 
-def test_the_page_has_both_colour_schemes_a_phone_s_width_and_the_plots(board):
-    text = report.to_html(board)
+def test_the_page_has_both_colour_schemes_a_phone_s_width_and_the_plots(make_cell):
+    cell = make_cell("grpo", ZORK, [1, 0], model="tiny", train={"steps": 2})
+    steps = [{"step": n, "reward": n / 2} for n in (1, 2)]
+    text = report.to_html(report.build([cell], "suite", training={cell.id: steps}))
     assert "prefers-color-scheme: dark" in text
     assert 'name="viewport"' in text
-    assert Page(text).counts["svg"] == 1  # of the costs; the page draws its own bars
+    assert Page(text).counts["svg"] == 1  # of the training; the page draws its own bars
     assert "currentColor" in text
 
 
