@@ -234,8 +234,7 @@ def train(
     from pz_agents.commands.start_check import check_start
     from pz_agents.commands.train_options import explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
-    from pz_agents.llm_rl.default_engine import add_default_engine
-    from pz_agents.settings.layouts import remove_layout
+    from pz_agents.llm_rl.default_engine import add_default_engine, remove_layout
     from pz_agents.settings.report import explain_settings
     from pz_envs._file_journal import record_files
     from pz_envs.errors import ConfigError

@@ -6,9 +6,11 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from pz_agents.algorithms import Algorithm
+from pz_agents.commands.shared import say
 from pz_agents.commands.train_console import print_progress
 from pz_agents.commands.train_start import check_memory, choose_run
 from pz_agents.data.live_rows import list_data_files
@@ -112,11 +114,13 @@ def train(
         contextlib.ExitStack() as stack,
     ):
         chosen = add_default_engine(run.settings)
+        is_shown = on_progress is None and _logger.getEffectiveLevel() == logging.WARNING
+        report = partial(say, err=True) if is_shown else _logger.info
         if choices := describe_choices(chosen):
-            _logger.warning("%s", choices)
+            report(choices)
         if plan:
             check_memory(chosen, _logger.info, override="plan=False")
-        if on_progress is None and _logger.getEffectiveLevel() == logging.WARNING:
+        if is_shown:
             on_progress = stack.enter_context(print_progress(chosen))
         return train_both(chosen, run.folder, resume=run.resume, on_progress=on_progress)
 

@@ -20,7 +20,7 @@ from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
 from pz_agents.commands.step_changes import StepChanges
 from pz_agents.commands.waiting import log_above
-from pz_agents.config.differences import spell_setting
+from pz_agents.config.files import spell_setting
 from pz_agents.methods import LEARN, method_name
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.checkpoint import FINISH

@@ -81,6 +81,12 @@ def read_settings_value(text: str, source: str) -> Any:
         raise ConfigError(f"{shorten(source)}: not a YAML value ({cause})") from None
 
 
+def spell_setting(name: str, value: Any) -> str:
+    """Return ``name=value`` as ``--set`` takes it."""
+    is_word = isinstance(value, str) and value and " " not in value
+    return f"{name}={value if is_word else json.dumps(value, default=str)}"
+
+
 def shorten(text: str, length: int = 120) -> str:
     """Return a user's text as an error message can show it: printable and not too long."""
     return printable(text if len(text) <= length else text[:length] + "...")

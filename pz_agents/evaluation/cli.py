@@ -240,8 +240,9 @@ def _play_runs_rows(
 
 def _describe_play(policy: Policy, evaluation: Evaluation, given: Set[str]) -> Iterator[str]:
     """Yield what the policy's run has decided, and where the user's options differ from it."""
-    from pz_agents.config.differences import describe_other_play, spell_setting
+    from pz_agents.config.files import spell_setting
     from pz_agents.evaluation.plan import compare_with_run
+    from pz_agents.rollout.evaluation import describe_other_play
 
     name, run = policy.name, policy.run
     inherited = {**evaluation.decoding, **evaluation.agent_kwargs, **evaluation.env_kwargs}

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any, Literal
 
 from pz_agents.algorithms import ALGORITHMS, imitates
-from pz_agents.config.differences import describe_other_play
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.evaluation.plan import (
     Policy,
@@ -28,7 +27,7 @@ from pz_agents.policy_records.evaluation import evaluation_of_settings
 from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.rollout import evaluate as held_out
 from pz_agents.rollout.evaluate import Result
-from pz_agents.rollout.evaluation import Evaluation
+from pz_agents.rollout.evaluation import Evaluation, describe_other_play
 from pz_agents.rollout.overlap import choose_concurrency
 from pz_agents.training._run_files import read_json
 from pz_agents.training.inputs import find_working_folder

@@ -1,11 +1,13 @@
-"""Gives a run on one GPU a vLLM engine on that GPU, unless its settings place the sampler.
+"""Fits a run's engines to the machine on which it starts.
 
-The commands and ``pz_agents.train`` do this. Nobody asked for that engine, so a run goes on without
-it if it fails.
+A run on one GPU gets a vLLM engine on that GPU, unless its settings place the sampler. The commands
+and ``pz_agents.train`` do this. Nobody asked for that engine, so a run goes on without it if it
+fails.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import importlib.util
@@ -15,17 +17,12 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from pz_agents.algorithms import imitates
-from pz_agents.config.origins import DEFAULT, MACHINE
+from pz_agents.config.origins import ABSENT, DEFAULT, MACHINE
 from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
-from pz_agents.settings.layouts import (
-    fits_vllm,
-    make_room_for_reader,
-    remove_layout,
-    shrink_to_gpus,
-)
-from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings
+from pz_agents.settings.layouts import COUNTS, ENGINE_SHARES, PLACEMENT, fits_vllm
+from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings, change_values
 from pz_envs.errors import PzError
 
 LEAST_PARAMETERS = 5e7
@@ -48,7 +45,10 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
     """
     has_fleet = getattr(settings, "workers", 0) or getattr(settings, "runtime", "local") != "local"
     if has_fleet or _is_placed(settings, machine):
-        return cast(SomeSettings, make_room_for_reader(shrink_to_gpus(settings, machine), machine))
+        fitted = shrink_to_gpus(settings, machine)
+        if getattr(fitted, "reads_hidden_states", False):  # that model needs room too
+            fitted = _lower_engine_memory(fitted, machine or Machine.here())
+        return cast(SomeSettings, fitted)
     workload = find_workload(settings)
     # A prior of the user's may need the network in its own process.
     has_own_prior = ":" in getattr(getattr(settings, "language", None), "kind", "")
@@ -84,6 +84,41 @@ def _is_placed(settings: Any, machine: Machine | None) -> bool:
         may_share = settings.colocate_all or sharing == DEFAULT
         return not (may_share and (machine or Machine.here()).gpus == 1)
     return bool(engines != DEFAULT or sharing != DEFAULT)
+
+
+def shrink_to_gpus(settings: Any, machine: Machine | None) -> Any:
+    """Return a run that has `fit_gpus` with no more ranks and engines than ``machine`` has GPUs.
+
+    ``machine`` is this one if None. A cluster's GPUs are not known here, so its runs stay.
+    """
+    if not (getattr(settings, "fit_gpus", False) and settings.colocate_all):
+        return settings
+    machine = machine or Machine.here()
+    if not machine.gpus or settings.runtime.startswith("ray:"):
+        return settings
+    gpus = min(settings.engines, machine.gpus)
+    counts = {name: gpus for name in COUNTS if getattr(settings, name) == settings.engines}
+    shrunk = settings.model_copy(update=counts, origin=settings.origin_of("engines"))
+    return _lower_engine_memory(shrunk, machine) if machine.gpu_bytes else shrunk
+
+
+def _lower_engine_memory(settings: Any, machine: Machine) -> Any:
+    """Lower a preset's `engine_memory` until the run fits."""
+    if settings.origin_of("engine_memory").kind != "preset":
+        return settings
+    for share in (settings.engine_memory, *ENGINE_SHARES):
+        placed = settings.model_copy(update={"engine_memory": share}, origin=MACHINE)
+        with contextlib.suppress(WrongModelError):
+            if plan_memory(placed, machine).fits:
+                return settings if share == settings.engine_memory else placed
+    return settings
+
+
+def remove_layout(settings: Any) -> Any:
+    """Undo the layout that pz has chosen, so that the run takes one card."""
+    names = (*PLACEMENT, "engine_memory", "offload")
+    paths = [(name,) for name in names if settings.origin_of(name).kind == "rule"]
+    return change_values(settings, dict.fromkeys(paths, ABSENT), dict.fromkeys(paths, DEFAULT))
 
 
 def survive_default_engine(train: _Train) -> _Train:

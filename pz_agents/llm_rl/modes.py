@@ -116,7 +116,7 @@ def explore(
     folder = Path(folder)
     checkpoint.check_formats(folder)
     if (folder / "config.json").is_file():
-        settings = keep_stored_values(settings, folder, "auto")
+        settings = keep_stored_values(settings, folder, "auto", is_shared=True)
         check_stored(folder / "config.json", settings, folder)
     else:
         write_settings(folder, settings)

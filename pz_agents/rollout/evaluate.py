@@ -14,12 +14,16 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, Literal
 
-from pz_agents.config.differences import describe_other_play
 from pz_agents.protocols import Agent, AgentFunction, PlaysEpisodes
 from pz_agents.rollout.attempts import NEEDS_ATTEMPTS, NO_MEMORY, play_with_controls
 from pz_agents.rollout.capacity import capacity_kwargs, count_roomy
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
-from pz_agents.rollout.evaluation import Evaluation, LoadedRun, list_differences
+from pz_agents.rollout.evaluation import (
+    Evaluation,
+    LoadedRun,
+    describe_other_play,
+    list_differences,
+)
 from pz_agents.rollout.failures import count_failed_as_worst, select_scored
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.rollout.overlap import choose_concurrency, list_wrapped

@@ -7,11 +7,13 @@ two scores of a policy differ only where ``list_differences`` says so.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+import os
+from collections.abc import Iterable, Mapping
 from typing import Any, Literal, NamedTuple
 
 from pz_agents.config import Settings
-from pz_agents.config.differences import compare_settings
+from pz_agents.config.files import spell_setting
 from pz_agents.rollout.episode import NO_LIMIT, Limits
 from pz_envs.families import short_name
 
@@ -126,5 +128,28 @@ def list_differences(played: Evaluation, run: Evaluation) -> list[str]:
         ignored.add("env_kwargs.admissible_commands")  # an agent that needs the list asks for it
     if not (ours.get("choose") or theirs.get("choose")):
         ignored.add("choose")
-    names = [name for name in {**theirs, **ours} if name not in ignored]
-    return compare_settings(ours, theirs, names)
+    pairs = {name: (ours.get(name), theirs.get(name)) for name in {**theirs, **ours}}
+    return [
+        _describe_difference(name, new, old)
+        for name, (new, old) in pairs.items()
+        if name not in ignored and new != old and not _is_same_file(new, old)
+    ]
+
+
+def _describe_difference(name: str, new: Any, old: Any) -> str:
+    """Return a phrase such as ``max_turns=2 (the run: 3)``."""
+    now = f"no {name}" if new is None else spell_setting(name, new)
+    before = "not set" if old is None else json.dumps(old, default=str)
+    return f"{now} (the run: {before})"
+
+
+def describe_other_play(policy: str, differences: Iterable[str]) -> str:
+    """Return the line that names the phrases of ``list_differences``."""
+    return f"{policy} is played differently than in its run: {', '.join(differences)}"
+
+
+def _is_same_file(first: Any, second: Any) -> bool:
+    """Return whether both values are paths of one file, or of one object in a file."""
+    if not (isinstance(first, str) and isinstance(second, str)):
+        return False
+    return os.path.abspath(os.path.expanduser(first)) == os.path.abspath(os.path.expanduser(second))

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import Algorithm, name_algorithm
 from pz_agents.config.files import read_settings_file
-from pz_agents.migrate import upgrade_settings, upgrade_template
-from pz_agents.models import read_own_template
+from pz_agents.policy_records.runs import upgrade_config
 from pz_agents.sdk.object_names import name_of
 from pz_agents.settings.presets import NONE
 from pz_agents.settings.trinity import explain_trinity_file
@@ -29,12 +27,10 @@ def read_config(path: Path) -> dict[str, Any]:
             the message has the nearest command, and what that leaves out.
     """
     values = read_settings_file(path)
-    version = values.pop(FORMAT_KEY, None)
-    check_format(version, path)
+    check_format(values.get(FORMAT_KEY), path)
     if values.keys() >= IN_EVERY_STORED_RUN and path.suffix == ".json":
-        values = upgrade_settings(values, version)
-        read_template = functools.partial(read_own_template, str(values.get("model")))
-        return {**upgrade_template(values, version, read_template), "preset": NONE}
+        return {**upgrade_config(values, path.parent), "preset": NONE}
+    values.pop(FORMAT_KEY, None)
     if isinstance(values.get("buffer"), dict):
         raise ConfigError(f"{path} is a file of Trinity's. {explain_trinity_file(values)}")
     return values

@@ -6,25 +6,25 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from pz_agents.config.origins import ABSENT, DEFAULT, MACHINE, Source
+from pz_agents.config.origins import DEFAULT, Source
 from pz_agents.errors import WrongModelError
 from pz_agents.models import model_folder
 from pz_agents.models.size import count_parameters
 from pz_agents.runtime._gpus import Machine
 from pz_agents.settings.draft import Draft
 from pz_agents.settings.presets import read_preset
-from pz_agents.training.settings import TrainSettings, algorithm_options, change_values
+from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError
 
 NODE_GPUS = 8
 """The cards that the published batches and the presets for nodes are for."""
 
-_COUNTS = ("learner_ranks", "engines", "workers")
+COUNTS = ("learner_ranks", "engines", "workers")
 
-_PLACEMENT = (*_COUNTS, "colocate_all", "runtime", "resources", "max_staleness", "overlap")
+PLACEMENT = (*COUNTS, "colocate_all", "runtime", "resources", "max_staleness", "overlap")
 
-_ENGINE_SHARES = (0.5, 0.35, 0.25)
+ENGINE_SHARES = (0.5, 0.35, 0.25)
 """The values of `engine_memory` that are tried after the preset's."""
 
 _MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
@@ -34,12 +34,12 @@ _MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
 def choose_layout(run: Draft) -> dict[str, Any]:
     """Return the first layout that fits best and agrees with the run's settings; empty if none."""
     fitting = []
+    usual = {name: field.default for name, field in run.kind.model_fields.items()}
     unplaced = run.with_values()  # these two are valid only with a layout's engines
     unplaced.set(Source(DEFAULT, {"colocate_all": False, "vllm_required": False}))
     for layout in _list_layouts(unplaced.validate()):
         trial = run.with_values(layout)
-        usual = {name: field.default for name, field in run.kind.model_fields.items()}
-        if any(trial.peek(name) != (usual | layout).get(name) for name in _PLACEMENT):
+        if any(trial.peek(name) != (usual | layout).get(name) for name in PLACEMENT):
             continue
         try:
             placed = trial.validate()
@@ -77,9 +77,9 @@ def _list_layouts(settings: Any) -> Iterator[dict[str, Any]]:
     has_40 = machine.gpus >= NODE_GPUS and 36 <= machine.gpu_bytes / 2**30 < 60
     size = "1.5b" if count_parameters(training.model) < 2e9 else "7b"
     layout = read_preset(f"8x{40 if has_40 else 80}gb-{size}", settings.algorithm)
-    layout |= {name: machine.gpus for name in _COUNTS if name in layout}
+    layout |= {name: machine.gpus for name in COUNTS if name in layout}
     yield layout
-    for share in _ENGINE_SHARES:
+    for share in ENGINE_SHARES:
         yield {**layout, "engine_memory": share}
 
 
@@ -90,47 +90,6 @@ def _scores_locally(settings: Any) -> bool:
     prior = settings.guide
     writes = prior.ranks or prior.reasoning or not all(map(settings.has_list, settings.games))
     return ":" in prior.kind or (settings.reads_hidden_states and not writes)
-
-
-def shrink_to_gpus(settings: Any, machine: Machine | None) -> Any:
-    """Return a run that has `fit_gpus` with no more ranks and engines than ``machine`` has GPUs.
-
-    ``machine`` is this one if None. A cluster's GPUs are not known here, so its runs stay.
-    """
-    if not (getattr(settings, "fit_gpus", False) and settings.colocate_all):
-        return settings
-    machine = machine or Machine.here()
-    if not machine.gpus or settings.runtime.startswith("ray:"):
-        return settings
-    gpus = min(settings.engines, machine.gpus)
-    counts = {name: gpus for name in _COUNTS if getattr(settings, name) == settings.engines}
-    shrunk = settings.model_copy(update=counts, origin=settings.origin_of("engines"))
-    return _lower_engine_memory(shrunk, machine) if machine.gpu_bytes else shrunk
-
-
-def make_room_for_reader(settings: Any, machine: Machine | None) -> Any:
-    """Make room for the model that gives hidden states. ``machine`` is this one if None."""
-    if not getattr(settings, "reads_hidden_states", False):
-        return settings
-    return _lower_engine_memory(settings, machine or Machine.here())
-
-
-def _lower_engine_memory(settings: Any, machine: Machine) -> Any:
-    """Lower a preset's `engine_memory` until the run fits."""
-    if settings.origin_of("engine_memory").kind != "preset":
-        return settings
-    for share in (settings.engine_memory, *_ENGINE_SHARES):
-        placed = settings.model_copy(update={"engine_memory": share}, origin=MACHINE)
-        if (plan := _plan(placed, machine)) and plan.fits:
-            return settings if share == settings.engine_memory else placed
-    return settings
-
-
-def remove_layout(settings: Any) -> Any:
-    """Undo the layout that pz has chosen, so that the run takes one card."""
-    names = (*_PLACEMENT, "engine_memory", "offload")
-    paths = [(name,) for name in names if settings.origin_of(name).kind == "rule"]
-    return change_values(settings, dict.fromkeys(paths, ABSENT), dict.fromkeys(paths, DEFAULT))
 
 
 def fits_vllm(model: str, precision: str, *, if_absent: bool) -> bool:
@@ -146,9 +105,9 @@ def fits_vllm(model: str, precision: str, *, if_absent: bool) -> bool:
     return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
 
 
-def _plan(settings: Any, machine: Machine | None = None) -> Any:
+def _plan(settings: Any) -> Any:
     plan_memory = load_object("pz_agents.learner.memory:plan_memory")  # it builds on this package
     try:
-        return plan_memory(settings, machine or Machine.parse(settings.preset_gpus))
+        return plan_memory(settings, Machine.parse(settings.preset_gpus))
     except WrongModelError:
         return None

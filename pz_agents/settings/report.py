@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from pz_agents.config.differences import spell_setting
+from pz_agents.config.files import spell_setting
 from pz_agents.config.origins import flatten_settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models.bundled_tasks import describe_unfit_model

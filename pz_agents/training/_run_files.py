@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pz_agents.migrate import upgrade_household_source, upgrade_settings, upgrade_template
-from pz_agents.models import read_own_template
-from pz_agents.policy_records.trained_tasks import read_trained, task_key
+from pz_agents.policy_records.runs import upgrade_config
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
@@ -53,21 +50,7 @@ def read_config_json(path: Path) -> dict[str, Any]:
         NewerFormatError: a later release wrote it.
         DataError: it cannot be read.
     """
-    saved = read_versioned_json(path)
-    version = saved.pop(FORMAT_KEY)
-    is_generated = partial(_has_only_generated_households, path.parent)
-    values = upgrade_household_source(upgrade_settings(saved, version), version, is_generated)
-    return upgrade_template(values, version, lambda: read_own_template(str(values.get("model"))))
-
-
-def _has_only_generated_households(folder: Path) -> bool:
-    """Return whether a run, a checkpoint or a policy has trained on these and nothing else."""
-    from pz_envs.alfworld.games import GENERATED, load_games
-
-    trained = next(filter(None, map(read_trained, (folder, *folder.glob("checkpoints/*")))), None)
-    games = load_games("train", GENERATED).games
-    keys = (task_key("pz/ALFWorld-v0", f"alfworld/train/{game.name}", "") for game in games)
-    return trained is not None and trained.issubset(keys)
+    return upgrade_config(read_versioned_json(path), path.parent)
 
 
 def check_json_format(path: Path) -> None:

@@ -55,6 +55,10 @@ class StoredRun(NamedTuple):
     values: dict[str, Any]
     origins: Origins
 
+    def origin_of(self, path: SettingPath) -> Origin:
+        """Return how the run got a value."""
+        return find_origin(self.origins, path) or DEFAULT
+
 
 class _Change(NamedTuple):
     """A setting that differs between a stored run and today's command."""
@@ -67,6 +71,13 @@ class _Change(NamedTuple):
         """Return whether a run may go on with this change, since no weight depends on it."""
         is_same_model = is_equivalent(self.old, self.new)
         return is_same_model or self.path[0] in settings.free or self.path in _ALSO_FREE
+
+    def refuse(self, folder: str) -> ConfigError:
+        """Return the error that names this change."""
+        return ConfigError(
+            f"`{'.'.join(self.path)}` was {_show(self.old)} when the run in {folder} began and is "
+            f"{_show(self.new)} now; set it back, or train into another folder."
+        )
 
 
 def write_settings(folder: Path, settings: RunSettings) -> None:
@@ -98,19 +109,21 @@ def read_stored_run(config: Path, run: Path) -> StoredRun:
     return StoredRun(values, origins)
 
 
-def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> SomeSettings:
+def keep_stored_values(
+    settings: SomeSettings, folder: Path, resume: str, *, is_shared: bool = False
+) -> SomeSettings:
     """Return ``settings`` with what the run to resume has for all that the user does not give.
 
     They are returned as they are where nothing is resumed, or where the user has changed what the
-    run depends on. ``check_stored`` refuses that.
+    run depends on; ``check_stored`` refuses that. A run that ``is_shared`` by an explorer and a
+    trainer has its values before its first checkpoint.
     """
     configs = list(map(checkpoint.settings_path, checkpoint.candidates(folder, resume)))
-    if resume != "never" and (folder / ORIGINS).is_file():  # an explorer may have begun the run
+    if is_shared and resume == "auto":
         configs.append(folder / "config.json")
     for config in configs:
-        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
-            stored = _read_aligned(config, settings, folder)
-            return _keep_values(stored, settings, has_checkpoint=config.parent != folder)
+        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later too
+            return _keep_values(_read_aligned(config, settings, folder), settings)
     return settings
 
 
@@ -130,27 +143,17 @@ def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
     return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
 
 
-def _keep_values(
-    stored: StoredRun, settings: SomeSettings, *, has_checkpoint: bool
-) -> SomeSettings:
-    """Return ``settings`` with the stored values, if the run can then be resumed."""
-    changes = _list_changes(stored, settings, "the stored run")
-    kept = [change for change in changes if not _is_asked_for(change, stored, settings)]
-    if not has_checkpoint:
-        kept = [change for change in kept if not _was_users(change, stored, settings)]
-    if not kept:
+def _keep_values(stored: StoredRun, settings: SomeSettings) -> SomeSettings:
+    """Return ``settings`` with the stored values; raise ConfigError if the run cannot go on so."""
+    changes = _list_changes(stored, settings, "")
+    if not (kept := [change for change in changes if not _is_asked_for(change, stored, settings)]):
         return settings
     values = {change.path: change.old for change in kept}
     if settings.origin_of("preset").kind != "user":
         values["preset",] = stored.values.get("preset", "")
-    origins = {path: find_origin(stored.origins, path) or DEFAULT for path in values}
-    try:
-        resumed = change_values(
-            settings, values, {path: origins[path]._replace(is_stored=True) for path in values}
-        )
-        refuse_changes(stored, resumed, "")
-    except ConfigError:
-        return settings
+    origins = {path: stored.origin_of(path)._replace(is_stored=True) for path in values}
+    resumed = change_values(settings, values, origins)
+    refuse_changes(stored, resumed, "")
     named = [f"`{'.'.join(path)}` {_show(old)} ({_show(new)})" for path, old, new in kept]
     _logger.warning(
         "the run goes on with the values that it began with (a new run's in brackets): %s",
@@ -159,32 +162,22 @@ def _keep_values(
     return resumed
 
 
-def _was_users(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:
-    """Return whether the old value was the user's: `steps`, or a default of their algorithm."""
-    kind = (find_origin(stored.origins, change.path) or DEFAULT).kind
-    if change.path[0] == "options":
-        return kind == "default" and ":" in settings.algorithm
-    return kind == "user" and change.path == ("steps",)
-
-
 def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:
     """Return whether a change comes from what the user gives, or no longer gives.
 
     Free settings also follow the command, but for how pz has the run saved and evaluated.
     """
-    then = find_origin(stored.origins, change.path) or DEFAULT
-    now = settings.origin_of(*change.path)
-    if now.kind == "user" or now.is_stored or change.path == ("algorithm",):
+    then, now = stored.origin_of(change.path), settings.origin_of(*change.path)
+    if now.kind == "user" or now.is_stored:
         return True
     if change.is_free(settings):
         was_chosen = then.kind in ("preset", "method", "rule") and change.path != ("preset_gpus",)
         if not (was_chosen and change.path[0] in RunSettings.model_fields):
             return True
-    if now.kind == "preset" and now.name not in list_preset_names(stored.values):
+    toggled = set(list_preset_names(stored.values)) ^ set(list_preset_names(dict(settings)))
+    if any(origin.kind == "preset" and origin.name in toggled for origin in (then, now)):
         return True
-    if then.kind == "user":
-        return change.path != ("steps",) or change.new > change.old
-    return then.kind == "preset" and then.name not in list_preset_names(dict(settings))
+    return then.kind == "user" and (change.path != ("steps",) or change.new > change.old)
 
 
 def refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> None:
@@ -192,19 +185,11 @@ def refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> Non
 
     ``steps`` may grow while the learning rate does not depend on them.
     """
-
-    def rank(change: _Change) -> tuple[bool, bool]:
-        is_given = settings.origin_of(*change.path).kind == "user"
-        return not is_given, not _is_asked_for(change, stored, settings)
-
     was_limit = has_open_length(settings) and stored.values.get("stop_early")
     changes = (c for c in _list_changes(stored, settings, folder) if not c.is_free(settings))
-    for path, old, new in sorted(changes, key=rank):
+    for path, old, new in sorted(changes, key=lambda c: not _is_asked_for(c, stored, settings)):
         if path != ("steps",) or (new < old and not was_limit):
-            raise ConfigError(
-                f"`{'.'.join(path)}` was {_show(old)} when the run in {folder} began and is "
-                f"{_show(new)} now; set it back, or train into another folder."
-            )
+            raise _Change(path, old, new).refuse(folder)
         if schedule := find_decay(settings):
             raise ConfigError(
                 f"`steps` was {old} when the run in {folder} began and is {new} now, and the "
@@ -213,17 +198,17 @@ def refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> Non
             )
 
 
-def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list[_Change]:
-    """Return the settings that differ, but `preset`."""
+def _list_changes(stored: StoredRun, settings: RunSettings, folder: str) -> list[_Change]:
+    """Return the settings that differ, but `preset`; raise ConfigError for another trainer."""
     kind, algorithm = type(settings), stored.values.get("algorithm")
     if short_name(str(algorithm)) != short_name(settings.algorithm):  # a file may move
-        return [_Change(("algorithm",), algorithm, settings.algorithm)]
+        raise _Change(("algorithm",), algorithm, settings.algorithm).refuse(folder)
     then = stored.values | {"algorithm": settings.algorithm}
     if trainer_name(then) != trainer_name(dict(settings)):
         old, new = stored.values.get("world_model", "latent"), dict(settings).get("world_model")
-        return [_Change(("world_model",), old, new)]
+        raise _Change(("world_model",), old, new).refuse(folder)
     values = {name: value for name, value in then.items() if name in kind.model_fields}
-    began = parse_settings(kind, values | {"preset": ""}, source)
+    began = parse_settings(kind, values | {"preset": ""}, folder)
     changes = compare_values(began.resolved(), settings.resolved())
     return [change for change in changes if change.path[0] != "preset"]
 

@@ -162,7 +162,8 @@ def train_with(
         keep_commits(commits),
         contextlib.ExitStack() as stack,
     ):
-        settings = keep_stored_values(settings, folder, resume)
+        has_explorer = parts.get("wait") is not None
+        settings = keep_stored_values(settings, folder, resume, is_shared=has_explorer)
         if settings.minutes == 0 and not checkpoint.candidates(folder, resume):
             raise ConfigError(f"`minutes=0` ends a stopped run, and {folder} has no saved step")
         trainer = find_trainer(settings)
@@ -182,7 +183,7 @@ def train_with(
             with explain_full_disk(folder):
                 checkpoint.choose(folder, resume)
             resume = "auto"
-        if parts.get("wait") is None:  # an explorer may be playing with it
+        if not has_explorer:  # an explorer may be playing with it
             drop_unused_base_model(folder)
         began = stack.enter_context(start_clock())
         budget = Budget(settings.minutes, folder, checkpoint.last_step(folder), began)

@@ -25,10 +25,10 @@ from pz_agents.learner.memory import (
     check_plan,
     plan_memory,
 )
+from pz_agents.llm_rl.default_engine import shrink_to_gpus
 from pz_agents.models import find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import SPECIALISTS
 from pz_agents.models.size import count_parameters
-from pz_agents.settings.layouts import shrink_to_gpus
 from pz_agents.training.settings import TrainSettings, count_ranks
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.job import Job, Need

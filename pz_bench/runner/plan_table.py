@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pz_agents.config.differences import spell_setting
+from pz_agents.config.files import spell_setting
 from pz_agents.config.origins import flatten_settings
 from pz_agents.learner.memory import size_text
 from pz_agents.models.metering import Spending, sum_spending

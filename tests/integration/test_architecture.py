@@ -131,8 +131,8 @@ MIGRATION_IMPORTERS = {
         pz_agents/planner/policy.py pz_agents/policy_records/play.py
         pz_agents/policy_records/runs.py
         pz_agents/priorzero/language.py pz_agents/priorzero/ppo/learner.py
-        pz_agents/settings/given.py pz_agents/rollout/store.py pz_agents/sdk/stored_objects.py
-        pz_agents/training/_run_files.py pz_agents/training/resuming.py
+        pz_agents/rollout/store.py pz_agents/sdk/stored_objects.py
+        pz_agents/training/resuming.py
         pz_agents/training/verdict/__init__.py pz_agents/training/weights_once.py
         pz_agents/unizero/replay_files.py pz_bench/migrate.py
     """,

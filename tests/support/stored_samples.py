@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from pz_agents.training.resuming import StoredRun, refuse_changes
+from pz_agents.training.resuming import StoredRun, refuse_changes, write_settings
 
 SAMPLES = Path(__file__).parents[1] / "releases"
 
@@ -20,6 +20,12 @@ def store_config(run, values):
     path = Path(run, "checkpoints", "step_000001", "config.json")
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(values))
+
+
+def store_run(run, settings):
+    """Write what a run with one checkpoint has of its settings."""
+    write_settings(run, settings)
+    store_config(run, json.loads(Path(run, "config.json").read_text()))
 
 
 def check_resumable(saved, settings, folder):

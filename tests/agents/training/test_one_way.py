@@ -4,7 +4,7 @@ import json
 import random
 
 import pytest
-from stored_samples import check_resumable, store_config
+from stored_samples import check_resumable, store_config, store_run
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
@@ -12,7 +12,7 @@ from pz_agents.commands.train_options import choose_settings, explain_unknown_wo
 from pz_agents.settings import resolve
 from pz_agents.settings.rules import policy
 from pz_agents.training.resuming import keep_stored_values
-from pz_agents.training.run import settings_of, write_settings
+from pz_agents.training.run import settings_of
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
 from pz_envs.errors import ConfigError
@@ -139,7 +139,7 @@ def test_default_fits_a_large_model_to_the_gpu(gigabytes, rank, rate):
 def test_a_resumed_run_does_not_choose_again(tmp_path, monkeypatch):
     values = {"model": "mini", "env": LINE}
     began = automatic()
-    write_settings(tmp_path, began)
+    store_run(tmp_path, began)
     monkeypatch.setattr(policy, "SMALL_MODEL", 0)
     assert automatic().steps == 20
     assert by_command(values, tmp_path).resolved() == began.resolved()

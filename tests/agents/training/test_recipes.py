@@ -4,6 +4,7 @@ import itertools
 import json
 
 import pytest
+from stored_samples import store_run
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
@@ -13,7 +14,7 @@ from pz_agents.learner.memory import Machine, check_plan, plan_memory, plan_text
 from pz_agents.llm_rl.default_engine import add_default_engine, survive_default_engine
 from pz_agents.priorzero.schedule import plan_updates
 from pz_agents.settings import resolve
-from pz_agents.training.resuming import compare_values, keep_stored_values, write_settings
+from pz_agents.training.resuming import compare_values, keep_stored_values
 from pz_bench.cli import app as bench
 from pz_envs.errors import ConfigError
 
@@ -161,7 +162,7 @@ def test_recipe_gives_way_to_other_settings(method, given):
 
 def test_resumed_run_keeps_its_values_on_more_cards(tmp_path):
     began = build("grpo", gpus="1x24")
-    write_settings(tmp_path, began)
+    store_run(tmp_path, began)
     resumed = build("grpo", gpus="4x80", folder=tmp_path)
     assert (resumed.identity(), resumed.learner_ranks) == (began.identity(), 4)
 

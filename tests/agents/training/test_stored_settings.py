@@ -334,7 +334,7 @@ def test_a_script_resumes_a_run_that_took_nothing_from_its_models_record(caplog)
     shutil.copytree(tiny_folder(), "start")
     values = {"env": LINE, "model": "start", "steps": 2, "preset": "none"}
     began = run.settings_of(values)
-    run.write_settings(Path("run"), began)
+    store(began, Path("run"))
     play = {LINE: {"max_turns": 3, "env_kwargs": {"max_position": 9}}}
     write_play_record(Path("start"), PlayRecord(choose=True, temperature=0.5, environments=play))
     today = run.settings_of(values)
