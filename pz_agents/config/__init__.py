@@ -16,7 +16,6 @@ from pz_agents.config.files import MAX_DEPTH, shorten
 from pz_envs.errors import ConfigError
 
 _MAX_PROBLEMS_SHOWN = 10
-_KNOWN = " Known: "
 
 
 class Settings(pydantic.BaseModel):
@@ -66,7 +65,8 @@ class Settings(pydantic.BaseModel):
 def _read_annotation(kind: type[Settings], name: str) -> tuple[list[Any], bool]:
     """Return the types that a field allows, and whether all of them are lists."""
     types = _union_members(kind.model_fields[name].annotation)
-    return types, all(map(_is_list, types))
+    is_list = (get_origin(t) in (list, Sequence) or get_args(t)[1:] == (...,) for t in types)
+    return types, all(is_list)
 
 
 def _union_members(annotation: Any) -> list[Any]:
@@ -76,12 +76,6 @@ def _union_members(annotation: Any) -> list[Any]:
     if get_origin(annotation) in (Union, UnionType):
         return [member for part in get_args(annotation) for member in _union_members(part)]
     return [] if annotation is NoneType else [annotation]
-
-
-def _is_list(annotation: Any) -> bool:
-    """Return whether an annotation is a sequence of any length."""
-    origin = get_origin(annotation)
-    return origin in (list, Sequence) or (origin is tuple and ... in get_args(annotation))
 
 
 AnySettings = TypeVar("AnySettings", bound=Settings)
@@ -118,13 +112,8 @@ def parse_settings(
         # A list with a broken part is also reported as too short, by what is left without it.
         parents = {p["loc"][:length] for p in problems for length in range(len(p["loc"]))}
         problems = [p for p in problems if p["type"] != "too_short" or p["loc"] not in parents]
-        lines = [_explain(kind, problem, values) for problem in problems[:_MAX_PROBLEMS_SHOWN]]
-        # A list of known keys stands once, behind the last key that it is for.
-        lists = [line.partition(_KNOWN)[2] for line in lines]
-        lines = [
-            line.partition(_KNOWN)[0].removesuffix(".") if keys and keys in lists[n + 1 :] else line
-            for n, (line, keys) in enumerate(zip(lines, lists, strict=True))
-        ]
+        shown = problems[:_MAX_PROBLEMS_SHOWN]
+        lines = [_explain(kind, p, values, lists_keys=p is shown[-1]) for p in shown]
         if len(problems) > len(lines):
             lines.append(f"and {len(problems) - len(lines)} more problems")
         raise ConfigError(f"{source}: " + "; ".join(lines)) from None
@@ -154,9 +143,8 @@ def merge_settings(under: Mapping[str, Any], over: Mapping[str, Any]) -> dict[st
     """Return ``under`` with ``over``'s values, mappings merged key by key."""
     values = dict(under)
     for key, value in over.items():
-        old = values.get(key)
-        both = isinstance(old, Mapping) and isinstance(value, Mapping)
-        values[key] = merge_settings(old, value) if both else value  # type: ignore[arg-type]
+        both = isinstance(value, Mapping) and isinstance(values.get(key), Mapping)
+        values[key] = merge_settings(values[key], value) if both else value
     return values
 
 
@@ -208,10 +196,7 @@ def accept_names(algorithm: str, values: Mapping[str, Any]) -> dict[str, Any]:
     """
     renamed = dict(values)
     for name, setting in accepted_names(algorithm).items():
-        if name not in renamed:
-            continue
-        value = renamed.pop(name)
-        if renamed.setdefault(setting, value) != value:
+        if name in renamed and renamed.setdefault(setting, values[name]) != renamed.pop(name):
             raise ConfigError(
                 f"`{name}` and `{setting}` ({renamed[setting]!r}) are one setting and differ; "
                 "leave one out"
@@ -233,23 +218,25 @@ def nest_model(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dic
     values = dict(values)
     if "model" not in values or not has_place(kind, "language.model"):
         return values
-    model = values.pop("model")
-    return merge_settings(values, {"language": {"model": model}})
+    return merge_settings(values, {"language": {"model": values.pop("model")}})
 
 
-def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> str:
+def _explain(
+    kind: type[Settings], problem: Any, values: Mapping[str, Any], *, lists_keys: bool
+) -> str:
     path = shorten(".".join(str(part) for part in problem["loc"]))
     if problem["type"] == "extra_forbidden":
         *section, key = problem["loc"]
         if place := new_place(kind, str(key)):
             return f"unknown key `{path}`{place}"
-        places = (*_dotted_keys(kind), *kind._keys_in_mappings(values))
+        places = dict.fromkeys(_dotted_keys(kind), "") | dict(kind._keys_in_mappings(values))
         is_nested = any(place.rpartition(".")[2] == key for place in places)
         if not (section or is_nested) and (reason := kind._explain_foreign_key(str(key), values)):
             return f"unknown key `{path}`: {reason}"
-        known = _fields_at(kind, tuple(section))
-        hint = _suggest_key(kind, section, shorten(str(key)), values)
-        return f"unknown key `{path}`.{hint}{_KNOWN}{', '.join(known)}"
+        inner = _find_section(kind, section)
+        hint = _suggest_key(shorten(str(key)), section, inner, places)
+        known = f" Known: {', '.join(inner.model_fields)}" if lists_keys else ""
+        return f"unknown key `{path}`.{hint}{known}".removesuffix(".")
     if problem["type"] == "missing":
         return f"`{path}` is missing; give it a value"
     said = problem["msg"].removeprefix("Value error, ")
@@ -262,25 +249,16 @@ def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> s
     return f"`{path}`: {said} (got {shorten(repr(value), 200)}){hint}"
 
 
-def _suggest_key(
-    kind: type[Settings], section: Sequence[int | str], key: str, values: Mapping[str, Any]
-) -> str:
-    """Return `` Did you mean `x`?`` for an unknown key of ``section``, or an empty string.
+def _suggest_key(key: str, section: Sequence[Any], kind: Any, places: Mapping[str, str]) -> str:
+    """Return `` Did you mean `x`?`` for an unknown key in ``section``, whose class is ``kind``.
 
-    A key in the wrong section is sent to the right one before a similar name is suggested.
-    Of equal names, the one in ``section`` comes first, then those in its subsections.
+    ``places`` are all dotted keys, each with a remark. A key in the wrong section is sent to the
+    right one before a similar name is suggested. Of equal names, the nearest comes first.
     """
     prefix = "".join(f"{part}." for part in section if isinstance(part, str))
-    remarks = kind._keys_in_mappings(values)
-    local = [
-        *_fields_at(kind, tuple(section)),
-        *accepted_names(getattr(kind, "own_algorithm", "")),
-        *getattr(kind, "replaced_names", ()),
-    ]
-    paths = sorted(
-        [*_dotted_keys(kind), *remarks],
-        key=lambda path: (not path.startswith(prefix), path.count(".")),
-    )
+    local = [*kind.model_fields, *getattr(kind, "replaced_names", ())]
+    local += accepted_names(getattr(kind, "own_algorithm", ""))
+    paths = sorted(places, key=lambda path: (not path.startswith(prefix), path.count(".")))
     by_name = {name: name for name in local}
     for path in paths:
         by_name.setdefault(path.rpartition(".")[2], path)
@@ -293,7 +271,7 @@ def _suggest_key(
         return ""
     path = by_name[nearest[0]]
     is_top_level = prefix and "." not in path and path not in local
-    remark = "at the top level" if is_top_level else remarks.get(path)
+    remark = "at the top level" if is_top_level else places.get(path)
     return f" Did you mean `{path}`" + (f" ({remark})?" if remark else "?")
 
 
@@ -306,24 +284,16 @@ def _dotted_keys(kind: type[pydantic.BaseModel], prefix: str = "") -> Iterator[s
             yield from _dotted_keys(inner, f"{prefix}{name}.")
 
 
-def _fields_at(kind: type[Settings], path: tuple[int | str, ...]) -> list[str]:
-    """Return the field names of the model found by walking ``path`` from ``kind``."""
-    current: Any = kind
+def _find_section(kind: Any, path: Iterable[int | str]) -> Any:
+    """Return the model at ``path``, in which pydantic also names positions and types."""
     for part in path:
-        if isinstance(part, int) or not hasattr(current, "model_fields"):
-            continue
-        if part not in current.model_fields:
-            continue
-        current = _model_in(current.model_fields[part].annotation)
-    return list(getattr(current, "model_fields", {}))
+        if part in kind.model_fields:
+            kind = _model_in(kind.model_fields[part].annotation) or kind
+    return kind
 
 
 def _model_in(annotation: Any) -> Any:
     """Return the settings model inside an annotation such as ``tuple[Model, ...] | None``."""
     if isinstance(annotation, type) and issubclass(annotation, pydantic.BaseModel):
         return annotation
-    for argument in getattr(annotation, "__args__", ()):
-        found = _model_in(argument)
-        if found is not None:
-            return found
-    return None
+    return next(filter(None, map(_model_in, get_args(annotation))), None)

@@ -9,8 +9,8 @@ is text, and a key such as ``on`` or ``no`` is text.
 
 from __future__ import annotations
 
-import dataclasses
 import functools
+import itertools
 import json
 import re
 import tomllib
@@ -33,6 +33,7 @@ MAX_DEPTH = 32
 """The most lists and sections that may be inside each other."""
 
 _TOO_DEEP = f"lists and sections are nested more than {MAX_DEPTH} deep"
+_TOO_LARGE = f"is larger than {MAX_BYTES:,} bytes, the limit for settings"
 _TAG = "tag:yaml.org,2002:"
 _DECIMAL_COMMA = re.compile(r"[-+]?\d++,\d+([eE][-+]?\d+)?")
 _LONG_DOTTED_KEY = re.compile(rf"""(?:\. *+[\w"'-]++ *+){{{2 * MAX_DEPTH}}}""")
@@ -96,7 +97,7 @@ def _read_text(path: Path) -> str:
     with path.open("rb") as file:
         data = file.read(MAX_BYTES + 1)
     if len(data) > MAX_BYTES:
-        raise ValueError(f"it is larger than {MAX_BYTES:,} bytes, the limit for a settings file")
+        raise ValueError(f"it {_TOO_LARGE}")
     text = decode_text(data)
     for number, line in enumerate(text.split("\n"), start=1):
         try:
@@ -157,7 +158,13 @@ def _parse_yaml(text: str) -> Any:
     import yaml
 
     try:
-        _check_yaml(text)
+        # libyaml builds nodes by recursion in C, so the depth is checked on its events.
+        depth = 0
+        for event in yaml.parse(text, _yaml_loader()):
+            depth += isinstance(event, yaml.CollectionStartEvent)
+            depth -= isinstance(event, yaml.CollectionEndEvent)
+            if depth > MAX_DEPTH:
+                raise ValueError(_TOO_DEEP)
         return yaml.load(text, _yaml_loader())
     except yaml.MarkedYAMLError as error:
         cause = ", ".join(part for part in (error.context, error.problem) if part)
@@ -170,77 +177,48 @@ def _parse_yaml(text: str) -> Any:
         raise ValueError(f"a value does not fit its `!!` tag ({error})") from None
 
 
-@dataclasses.dataclass(slots=True)
-class _Collection:
-    """A YAML list or mapping whose end has not been read yet."""
-
-    anchor: str | None
-    size_before: int
-    key_lines: dict[str, int] | None
-    """The line of each key so far; None for a list."""
-    children: int = 0
-
-
-def _check_yaml(text: str) -> None:
-    """Check limits, keys and numbers on the parser's events, before any value is built."""
-    import yaml
-
-    stack: list[_Collection] = []
-    anchor_sizes: dict[str | None, int] = {}
-    size = 0
-    previous = None
-    for event in yaml.parse(text, _yaml_loader()):
-        line = event.start_mark.line + 1 if event.start_mark else 1
-        if isinstance(event, yaml.CollectionEndEvent):
-            ended = stack.pop()
-            anchor_sizes[ended.anchor] = size - ended.size_before
-        if not isinstance(event, yaml.NodeEvent):
-            continue
-        key_lines = None
-        if stack:
-            key_lines = None if stack[-1].children % 2 else stack[-1].key_lines
-            stack[-1].children += 1
-        if isinstance(event, yaml.ScalarEvent):
-            _check_scalar(event, previous, key_lines, line)
-            anchor_sizes[event.anchor] = len(event.value) + 1
-            size += len(event.value) + 1
-        elif isinstance(event, yaml.AliasEvent):
-            if any(collection.anchor == event.anchor for collection in stack):
-                raise ValueError(f"line {line}: `*{event.anchor}` contains itself")
-            size += anchor_sizes.get(event.anchor, 0)
-        else:
-            is_mapping = isinstance(event, yaml.MappingStartEvent)
-            stack.append(_Collection(event.anchor, size, {} if is_mapping else None))
-            size += 1
-        if len(stack) > MAX_DEPTH:
-            raise ValueError(f"line {line}: {_TOO_DEEP}")
-        if size > MAX_BYTES:
-            raise ValueError(
-                f"line {line}: with its aliases written out it is larger than {MAX_BYTES:,} "
-                "bytes, the limit for settings"
-            )
-        previous = event
+def _check_node(node: yaml.Node, sizes: dict[yaml.Node, int]) -> int:
+    """Return a node's size with aliases written out; ``sizes`` has 0 for the nodes around it."""
+    if node in sizes:
+        if not sizes[node]:
+            raise _refuse(node, "an alias contains itself")
+        return sizes[node]
+    sizes[node] = 0
+    if isinstance(node.value, str):
+        _check_comma(node.value, node)
+        sizes[node] = len(node.value) + 1
+    elif node.value and isinstance(node.value[0], tuple):
+        _check_keys(node.value)
+        sizes[node] = 1 + sum(_check_node(part, sizes) for pair in node.value for part in pair)
+    else:
+        sizes[node] = 1 + sum(_check_node(item, sizes) for item in node.value)
+    if sizes[node] > MAX_BYTES:
+        raise _refuse(node, f"with its aliases written out it {_TOO_LARGE}")
+    return sizes[node]
 
 
-def _check_scalar(event: Any, previous: Any, key_lines: dict[str, int] | None, line: int) -> None:
-    """Refuse a decimal comma and a repeated key. ``key_lines`` is None for a value."""
-    text = event.value
-    if key_lines is not None and text != "<<":
-        # `{rate: 0,5}` is `rate: 0` and a key `5` for YAML.
-        if hasattr(previous, "value") and previous.end_mark.column + 1 == event.start_mark.column:
-            is_same_line = previous.end_mark.line == event.start_mark.line
-            text = f"{previous.value},{text}" if is_same_line else text
-        if event.value in key_lines:
-            raise ValueError(
-                f"line {line}: the key `{shorten(event.value)}` is repeated from line "
-                f"{key_lines[event.value]}. Keep one of them, or start a new list item"
-            )
-        key_lines[event.value] = line
-    if not event.style and _DECIMAL_COMMA.fullmatch(text):
-        raise ValueError(
-            f"line {line}: `{shorten(text)}` has a comma. Write a number with a decimal point and "
-            "no thousands separator (0.5, 1000), a list in brackets ([0, 5]), and text in quotes"
-        )
+def _check_keys(pairs: list[tuple[Any, Any]]) -> None:
+    """Refuse a repeated key, and ``{rate: 0,5}``, which is ``rate: 0`` and a key ``5`` for YAML."""
+    for (_, value), (key, _) in itertools.pairwise(pairs):
+        end, start = value.end_mark, key.start_mark
+        if key.id == "scalar" and (end.line, end.column + 1) == (start.line, start.column):
+            _check_comma(f"{value.value},{key.value}", key)
+    lines: dict[str, int] = {}
+    for key in (key for key, _ in pairs if key.id == "scalar" and key.value != "<<"):
+        if key.value in lines:
+            cause = f"the key `{shorten(key.value)}` is repeated from line {lines[key.value]}"
+            raise _refuse(key, f"{cause}. Keep one of them, or start a new list item")
+        lines[key.value] = key.start_mark.line + 1
+
+
+def _check_comma(text: str, node: Any) -> None:
+    if not node.style and _DECIMAL_COMMA.fullmatch(text):
+        advice = "a number with a decimal point (0.5, 1000), a list in brackets, and text in quotes"
+        raise _refuse(node, f"`{shorten(text)}` has a comma. Write {advice}")
+
+
+def _refuse(node: yaml.Node, cause: str) -> ValueError:
+    return ValueError(f"line {node.start_mark.line + 1}: {cause}")
 
 
 @functools.cache
@@ -248,6 +226,10 @@ def _yaml_loader() -> Any:
     import yaml
 
     class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+        def construct_document(self, node: yaml.Node) -> Any:
+            _check_node(node, {})
+            return super().construct_document(node)
+
         def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> Any:
             self.flatten_mapping(node)
             for key, _ in node.value:
@@ -267,7 +249,7 @@ def _yaml_loader() -> Any:
 def _construct_int(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> int:
     """Return an integer; leading zeros do not make it octal."""
     if len(node.value) > 1000:
-        raise ValueError(f"line {node.start_mark.line + 1}: the number is too long")
+        raise _refuse(node, "the number is too long")
     if re.fullmatch(r"[-+]?[0-9]+", node.value):
         return int(node.value)
     return loader.construct_yaml_int(node)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ from pz_agents.config.origins import Origin, SettingPath, Source, flatten_settin
 from pz_agents.methods import list_preset_names
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.settings.games import Games, list_games
+from pz_agents.settings.model_facts import ModelFacts, look_at_model
 from pz_agents.settings.presets import list_defaults, read_table
 from pz_agents.training.settings import RunSettings, change_values, parse_sources
 from pz_envs.errors import ConfigError
@@ -81,6 +83,11 @@ class Draft:
     def model(self) -> str:
         """The language model that is trained, or is a search's prior; empty if there is none."""
         return str(self["language.model" if self.kind.own_algorithm else "model"] or "")
+
+    @functools.cached_property
+    def model_facts(self) -> ModelFacts:
+        """What that model's files say."""
+        return look_at_model(self.model)
 
     @property
     def presets(self) -> list[str]:

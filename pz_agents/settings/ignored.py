@@ -79,6 +79,8 @@ def _find_reasons(values: Mapping[str, Any]) -> dict[str, str]:
     if not learns_from_rewards(values["algorithm"]):
         names = ("reward_function", "reward_model")
         reasons |= dict.fromkeys(names, "in its updates, and only reports that reward; take grpo")
+    if (values.get("language") or {}).get("kind") in ("learned", "learned-random"):
+        reasons["language.template"] = "with a learned prior, which has a prompt of its own"
     if values.get("root_policy") != "":  # it has no MCTS, or a user's root may read anything
         return reasons
     mode, noise = values["root"]["mode"], ("temperature", "root.noise_alpha")

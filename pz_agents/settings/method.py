@@ -12,7 +12,7 @@ from typing import Any
 
 from pz_agents.algorithms import TRAINERS, find_trainer, load_algorithm, name_algorithm
 from pz_agents.config import nest_model
-from pz_agents.config.origins import USER, Origin, Source, merge_sources
+from pz_agents.config.origins import DERIVED, USER, Origin, Source, merge_sources
 from pz_agents.methods import (
     METHODS,
     TEXT_PRIORZERO,
@@ -34,7 +34,6 @@ from pz_agents.settings.presets import (
     list_names,
     list_presets,
 )
-from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 
 _LATENT = ("unizero", "priorzero", "priorzero-ppo")
@@ -49,10 +48,8 @@ def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Meth
     """
     before = read_finished(from_run) if from_run else None
     known = {**read_tasks(before, given), **given}
-    if before is not None and not isinstance(before, TrainSettings):
-        known.setdefault("start_from", str(from_run))
-    elif before is not None:
-        known.setdefault("model", str(from_run))
+    if before is not None:
+        known.setdefault("start_from" if before.own_algorithm else "model", str(from_run))
     name, origin = given.get("algorithm"), USER
     if name is None:
         name, reason = _choose_algorithm(known)
@@ -65,15 +62,15 @@ def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Meth
     if "preset" not in given and is_debug_mode() and given["algorithm"] in _LATENT[1:]:
         given["preset"] = "debug"
     known |= given
-    if name == "planner":
-        given["algorithm"] = name
     if NONE not in list_preset_names(given):
         _refuse_other_method(name, known)
-    sources = [Source(origin, {"algorithm": given["algorithm"]})]
+    sources = []
     if name == "planner":
+        given["algorithm"] = name
         sources.append(_choose_planner(known, given))
     elif given["algorithm"] in _LATENT:
         sources.append(_choose_variant(known))
+    sources.append(Source(origin, {"algorithm": given["algorithm"]}))
     selection = {**given, **merge_sources(sources).values}
     kind = find_trainer(selection).Settings
     return Method(trainer_name(selection), kind, sources), kind._read_given(nest_model(kind, given))
@@ -81,7 +78,7 @@ def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Meth
 
 def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
     """Return pz's best algorithm for what is named, and the reason."""
-    if before := read_run_settings(str(known["start_from"])) if known.get("start_from") else None:
+    if before := read_run_settings(str(known.get("start_from") or "")):
         return before["algorithm"], "that of the run which it starts from"
     names = [name for name in list_preset_names(known) if name != RECOMMENDED]
     of_rl = {"preset": ",".join(name for name in names if name in list_names("grpo"))}
@@ -141,12 +138,10 @@ def _choose_variant(given: Mapping[str, Any]) -> Source:
     """Return the variant of a method that has UniZero's world model, or may have it."""
     algorithm = given["algorithm"]
     known = merge_sources([*list_presets(given, trainer_name(given)), Source(USER, given)]).values
-    if "variant" in known:
-        is_text = known["variant"] == "text" and algorithm == "priorzero"
-        return Source(Origin("derived"), {"world_model": "text"} if is_text else {})
-    if NONE in list_preset_names(known):
-        return Source(Origin("derived"), {})
-    before = read_run_settings(str(known["start_from"])) if known.get("start_from") else None
+    if "variant" in known or NONE in list_preset_names(known):
+        is_text = known.get("variant") == "text" and algorithm == "priorzero"
+        return Source(DERIVED, {"world_model": "text"} if is_text else {})
+    before = read_run_settings(str(known.get("start_from") or ""))
     world_model = known.get("world_model") or (before and before.get("world_model", "latent"))
     games = _list_games(known, algorithm)
     may_be_text = algorithm == "priorzero" and world_model != "latent"
@@ -169,9 +164,8 @@ def _suits_text(games: Games, known: Mapping[str, Any]) -> bool:
     named = known.get("model") or (isinstance(language, Mapping) and language.get("model"))
     model, start = str(named or games.prior), games.start
     is_trained_here = read_play_record(model).in_env(games[0][0]).max_turns
-    if is_trained_here or (model == start.model and not start.is_new):
-        return False
-    if model.startswith("openai:"):
+    is_bundled_here = model == start.model and not start.is_new
+    if is_trained_here or is_bundled_here or model.startswith("openai:"):
         return False
     return model in NAMED or 0 < count_parameters(model) < LARGE_MODEL
 

@@ -197,9 +197,7 @@ class _Translation:
     def copy_adapter(self) -> None:
         """Translate ``lora_configs`` if it describes one new adapter."""
         adapters = self.keys.get("model.lora_configs")
-        if not (
-            isinstance(adapters, list) and len(adapters) == 1 and isinstance(adapters[0], dict)
-        ):
+        if not isinstance(adapters, list) or list(map(type, adapters)) != [dict]:
             return
         self.take("model.lora_configs")
         adapter = {key: value for key, value in adapters[0].items() if key != "name"}

@@ -6,6 +6,7 @@ import pytest
 
 from pz_agents.migrate import upgrade_settings
 from pz_agents.policy_records.play import FILE, read_player_record
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.policy_records.trained_tasks import task_key, write_trained
 from pz_agents.training._run_files import read_config_json
 from pz_bench import store
@@ -48,10 +49,11 @@ def test_policy_keeps_its_tasks(env, given, added, tmp_path):
 )
 def test_run_keeps_the_households_that_it_trained_on(game, arguments, tmp_path):
     env = "pz/ALFWorld-v0"
-    settings = {FORMAT_KEY: 12, "env": env, "env_kwargs": {}}
+    settings = {FORMAT_KEY: 12, "algorithm": "grpo", "env": env, "env_kwargs": {}}
     (tmp_path / "config.json").write_text(json.dumps(settings))
     write_trained(tmp_path, [task_key(env, f"alfworld/train/{game}", "")])
     assert read_config_json(tmp_path / "config.json")["env_kwargs"] == arguments
+    assert read_run_settings(tmp_path)["env_kwargs"] == arguments
 
 
 def store_old_cell(runs, spec):

@@ -39,6 +39,7 @@ _LATENT = (
     tasks.command_lists,
     gpus.this_machine,
     gpus.paper_recipe,
+    tasks.turn_growth,
     tasks.turn_limit,
     search.rewards,
     search.start_heads,
@@ -65,7 +66,13 @@ _TEXT = (
 )
 """For the planner, and PriorZero with its model of text."""
 
-_OTHERS = (search.game_kind, tasks.adventure_lists, tasks.command_lists, tasks.turn_limit)
+_OTHERS = (
+    tasks.turn_growth,
+    search.game_kind,
+    tasks.adventure_lists,
+    tasks.command_lists,
+    tasks.turn_limit,
+)
 
 _PLAIN = (
     search.bundled_prior,

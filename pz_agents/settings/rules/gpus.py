@@ -16,12 +16,7 @@ from pz_agents.prompting.conversation import NATIVE
 from pz_agents.runtime._gpus import Machine, describe_gpus
 from pz_agents.settings.draft import Choice, Draft, read_case
 from pz_agents.settings.layouts import NODE_GPUS, choose_layout, plan_run
-from pz_agents.settings.model_facts import (
-    choose_native_limit,
-    is_large,
-    look_at_model,
-    suits_native,
-)
+from pz_agents.settings.model_facts import choose_native_limit, is_large, suits_native
 from pz_agents.settings.presets import list_names, read_preset
 from pz_agents.settings.rules.tasks import read_record
 from pz_envs import catalog
@@ -50,7 +45,8 @@ def this_machine(run: Draft) -> Iterator[Choice]:
 
 def find_machine(run: Draft) -> Machine:
     """Return the machine that a run's settings are chosen for. A small model ignores GPUs."""
-    return Machine.parse(run["preset_gpus"] or "cpu" if is_large(run.model) else "cpu")
+    gpus = run["preset_gpus"] or "cpu"
+    return Machine.parse(gpus if gpus == "cpu" or is_large(run.model) else "cpu")
 
 
 def follows_recipe(run: Draft) -> bool:
@@ -89,7 +85,7 @@ def study_recipe(run: Draft) -> Iterator[Choice]:
     if not is_untrained or has_own_format or run.peek("template") not in (None, template, NATIVE):
         return
     limit = choose_native_limit(model, is_answer=True)
-    if look_at_model(model).thinks:
+    if run.model_facts.thinks:
         yield Choice("the model thinks by itself", {"template": NATIVE, "max_new_tokens": limit})
     if not game or game.pop("has_long_lists"):
         yield Choice("the study's prompt may grow too long in this game", {"template": NATIVE})

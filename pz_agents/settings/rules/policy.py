@@ -16,12 +16,7 @@ from pz_agents.policy_records.play import read_play_record
 from pz_agents.prompting.conversation import NATIVE, find_template, write_reply
 from pz_agents.settings.draft import Choice, Draft, read_case
 from pz_agents.settings.games import Games, find_obstacle, lists_commands
-from pz_agents.settings.model_facts import (
-    WRITES_COMMANDS,
-    choose_native_limit,
-    look_at_model,
-    suits_native,
-)
+from pz_agents.settings.model_facts import WRITES_COMMANDS, choose_native_limit, suits_native
 from pz_agents.settings.presets import read_preset, read_table
 from pz_agents.settings.probe import Probe, choose_turn_limit, probe_environment
 from pz_agents.settings.rules.gpus import ADAPTER_RANK, find_machine, follows_recipe
@@ -184,7 +179,7 @@ def reply_format(run: Draft) -> Iterator[Choice]:
     """The model and the game decide whether commands are chosen, and the prompt."""
     if _find_tuning(run):
         return
-    model = look_at_model(run["model"])
+    model = run.model_facts
     is_chat = model.template.by_family
     if run.is_open("choose") and not _writes_commands(run):
         template = run.peek("template") or ("brief" if is_chat else model.template.name)
@@ -201,7 +196,7 @@ def reply_limit(run: Draft) -> Iterator[Choice]:
     """A reply gets the tokens that this model needs for a command or an answer."""
     if _find_tuning(run) or not run.is_open("max_new_tokens"):
         return
-    model, probes = look_at_model(run["model"]), _probe_games(run)
+    model, probes = run.model_facts, _probe_games(run)
     template = find_template(run["template"] or model.template.name)
     is_answer = any(p.tag == "answer" for p in probes) and not Games(run.games[:1]).have_lists
     has_gpu = find_machine(run).gpus > 0
@@ -229,8 +224,7 @@ def _probe_games(run: Draft) -> list[Probe]:
 
 
 def _writes_commands(run: Draft) -> bool:
-    model = look_at_model(run["model"])
-    return model.template.by_family and model.parameters >= WRITES_COMMANDS
+    return run.model_facts.template.by_family and run.model_facts.parameters >= WRITES_COMMANDS
 
 
 def _find_template(run: Draft) -> str | None:
@@ -249,7 +243,7 @@ def _find_template(run: Draft) -> str | None:
 
 def _measure_lists(run: Draft, template_name: str) -> list[list[tuple[int, int]]]:
     """Return the tokens and words of each command as the model would write it, state by state."""
-    model, template = look_at_model(run["model"]), find_template(template_name)
+    model, template = run.model_facts, find_template(template_name)
     sizes = []
     for probe in _probe_games(run):
         for commands in filter(None, probe.lists):
@@ -310,7 +304,7 @@ def run_size(run: Draft) -> Iterator[Choice]:
     turns *= run.games.attempts
     if find_machine(run).gpus:
         episodes, steps = 256, 200
-    elif look_at_model(run["model"]).parameters < SMALL_MODEL:
+    elif run.model_facts.parameters < SMALL_MODEL:
         episodes, steps = min(max(512 // turns // 8 * 8, 16), 128), 80
     else:
         cost = turns * (1 if run["choose"] else math.ceil(run["max_new_tokens"] / 32))
@@ -327,7 +321,7 @@ def learning_rate(run: Draft) -> Iterator[Choice]:
     if _find_tuning(run) or follows_recipe(run):
         return
     name, card = run["model"], find_machine(run).gpu_bytes
-    parameters = look_at_model(name).parameters
+    parameters = run.model_facts.parameters
     is_alone = run["learner_ranks"] == 1 and not (run["offload"] or run["trained_layers"])
     if card and is_alone and parameters * _BYTES_PER_WEIGHT > 0.7 * card:
         yield Choice("all weights would not fit the GPU", {"lora_rank": ADAPTER_RANK})

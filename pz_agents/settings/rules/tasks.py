@@ -113,6 +113,16 @@ def turn_limit(run: Draft) -> Iterator[Choice]:
             yield Choice(own.reason, {"envs": {number: own.values}})
 
 
+def turn_growth(run: Draft) -> Iterator[Choice]:
+    """Go-Explore's episodes outgrow only the usual turn limit."""
+    section = "frontier" if run["algorithm"] == "graph" else "exploring"
+    if run.is_open("max_turns") or not (section == "frontier" or run["variant"] == "adventure"):
+        return
+    usual = _choose_limit(run, run.games)
+    if run["max_turns"] != (usual.values["max_turns"] if usual else _PAPER_TURNS):
+        yield Choice("another `max_turns` holds for all episodes", {section: {"grow_to": 0}})
+
+
 def _choose_limit(run: Draft, games: Games) -> Choice | None:
     start, is_policy = games.start, not run.kind.own_algorithm
     reason = "the game's own limit"

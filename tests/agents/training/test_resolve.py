@@ -131,6 +131,13 @@ def test_steps_change_only_the_length(given):
     assert changed <= {"steps", "warm_start.steps", "stop_early"}
 
 
+@pytest.mark.parametrize("algorithm", ["go-explore", "priorzero", "unizero"])
+@pytest.mark.parametrize(("turns", "grow_to"), [(30, 0), (100, 400), (200, 0)])
+def test_only_the_usual_turn_limit_grows(algorithm, turns, grow_to):
+    settings = resolve({"algorithm": algorithm, "env": ZORK, "max_turns": turns})
+    assert (settings.frontier or settings.exploring).grow_to == grow_to
+
+
 @pytest.mark.parametrize("env", [SUMS, "pz/ScienceWorld-v0"])
 def test_gpus_leave_the_games_rules_alone(env):
     assert resolve({"env": env, "model": QWEN, "preset_gpus": "8x80"}).env_kwargs == {}

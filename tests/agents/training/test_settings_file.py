@@ -17,6 +17,9 @@ CLEAN = {
 ALIASES = "a0: &a0 [x]\n" + "".join(
     f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 10)
 )
+MERGES = "a0: &a0 {x: 1}\n" + "".join(
+    f"a{n}: &a{n} {{<<: [*a{n - 1}, *a{n - 1}]}}\n" for n in range(1, 40)
+)
 REFUSED = {
     "repeated.toml": ("a = 1\na = 2\n", "a key is repeated .at line 2.*`a = 2`"),
     "repeated.yaml": ("b: 2\na: 1\na: 3\n", "line 3: the key `a` is repeated from line 2"),
@@ -35,7 +38,8 @@ REFUSED = {
     "less-deep.json": ('{"a": ' + "[" * 40 + "]" * 40 + "}", "nested more than 32"),
     "dotted.toml": ("a." * 100_000 + "a = 1", "nested more than 32"),
     "aliases.yaml": (ALIASES, "aliases written out"),
-    "loop.yaml": ("a: &a {b: *a}", r"`\*a` contains itself"),
+    "loop.yaml": ("a: &a {b: *a}", "line 1: an alias contains itself"),
+    "merges.yaml": (MERGES, "aliases written out"),
     "large.yaml": ("#" * (MAX_BYTES + 1), "larger than 1,000,000 bytes"),
     "tag.yaml": ("a: !!bool maybe", "tag"),
     "list-key.yaml": ("[a]: 1", "line 1"),

@@ -141,6 +141,11 @@ def test_ignored_setting_is_named(given, ignored):
     assert [line.split("`")[1] for line in lines] == ignored
 
 
+def test_template_of_a_learned_prior_is_named():
+    settings = build("planner", language={"model": "mini", "kind": "learned", "template": "brief"})
+    assert "ignores `language.template`" in " ".join(list_remarks(settings))
+
+
 @pytest.mark.parametrize(("level", "warns"), [("1", False), ("2", True)])
 def test_level_may_be_in_quotes(level, warns):
     settings = build("grpo", env="pz/Math-v0", model="mini-math", env_kwargs={"level": level})

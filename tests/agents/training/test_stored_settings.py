@@ -308,6 +308,15 @@ def test_a_run_without_a_checkpoint_does_not_pass_on_its_steps(tmp_path):
     assert keep_stored_values(resolve(given, "a test"), tmp_path, "auto").steps == 20
 
 
+def test_a_shared_run_keeps_its_values_before_its_first_checkpoint(retune):
+    given = {"algorithm": "grpo", "env": LINE, "model": "tiny"}
+    write_settings(RUN, began := settings_of(given))
+    retune()
+    today = settings_of(given)
+    assert keep_stored_values(today, RUN, "auto") == today != began
+    assert keep_stored_values(today, RUN, "auto", is_shared=True).identity() == began.identity()
+
+
 SMALL = {"env": "pz/NumberLine-v0", "max_turns": 1, "reward_function": "reward.py:pay"}
 
 
