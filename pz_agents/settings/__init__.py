@@ -40,11 +40,11 @@ def resolve(
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
-    method, given = choose_method(name_objects(given), from_run)
-    run = Draft(method.kind, source, record)
-    presets = list_presets(given, method.trainer)
-    start = read_start(from_run, given, method) if from_run else ()
-    for values in (*presets, *start, Source(USER, given), *method.sources):
+    kind, given, selection = choose_method(name_objects(given), from_run)
+    run = Draft(kind, source, record)
+    presets = list_presets(given, kind.own_algorithm or given["algorithm"])
+    start = read_start(from_run, given, kind) if from_run else ()
+    for values in (*presets, *start, Source(USER, given), *selection):
         run.set(values)
     run.check_tasks()
     run.set_defaults()

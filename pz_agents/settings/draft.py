@@ -18,14 +18,6 @@ from pz_agents.training.settings import RunSettings, change_values, parse_source
 from pz_envs.errors import ConfigError
 
 
-class Method(NamedTuple):
-    """What runs: its trainer's name, the class of its settings, and the values that select it."""
-
-    trainer: str
-    kind: type[RunSettings]
-    sources: list[Source]
-
-
 class Choice(NamedTuple):
     """Values that a rule proposes, and the reason that ``--why`` prints for them."""
 

@@ -14,12 +14,11 @@ from pz_agents.methods import LEARN, list_preset_names, method_name, trainer_nam
 from pz_agents.models import merge_adapter
 from pz_agents.models.files.folders import holds_model, is_adapter
 from pz_agents.models.size import count_parameters
-from pz_agents.settings.draft import Method
 from pz_agents.settings.given import name_objects
 from pz_agents.settings.presets import list_names, list_presets, read_preset
 from pz_agents.training.ending import Ending
 from pz_agents.training.resuming import read_stored_run
-from pz_agents.training.settings import SomeSettings, TrainSettings, parse_sources
+from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings, parse_sources
 from pz_envs.errors import ConfigError
 
 _NETWORK_SIZES = ("embed", "heads", "layers", "buckets")
@@ -90,13 +89,13 @@ def read_tasks(before: Any, given: Mapping[str, Any]) -> dict[str, Any]:
     return {"env": before.env, "env_kwargs": before.env_kwargs}
 
 
-def read_start(run: Path, given: Mapping[str, Any], method: Method) -> list[Source]:
+def read_start(run: Path, given: Mapping[str, Any], kind: type[RunSettings]) -> list[Source]:
     """Return what a new run takes from the finished ``run``: its weights, tasks and sizes.
 
     Raises:
         ConfigError: a model is given too, or the method cannot use what ``run`` has trained.
     """
-    before, kind, policy = read_finished(run), method.kind, run.resolve() / "policy"
+    before, policy = read_finished(run), run.resolve() / "policy"
     places = ("model", "language.model") if isinstance(before, TrainSettings) else ("start_from",)
     if issubclass(kind, TrainSettings) and holds_model(policy / "language"):
         places, policy = ("model",), policy / "language"

@@ -24,7 +24,7 @@ from pz_agents.models._specs import NAMED
 from pz_agents.models.size import LARGE_MODEL, count_parameters
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.runs import read_run_settings
-from pz_agents.settings.draft import Draft, Method
+from pz_agents.settings.draft import Draft
 from pz_agents.settings.earlier_runs import read_finished, read_tasks
 from pz_agents.settings.games import Games
 from pz_agents.settings.presets import (
@@ -34,14 +34,17 @@ from pz_agents.settings.presets import (
     list_names,
     list_presets,
 )
+from pz_agents.training.settings import RunSettings
 from pz_envs.errors import ConfigError
 
 _LATENT = ("unizero", "priorzero", "priorzero-ppo")
 _OFF = (None, "none")
 
 
-def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Method, dict[str, Any]]:
-    """Return a run's method, and ``given`` under the names that its settings have.
+def choose_method(
+    given: Mapping[str, Any], from_run: Path | None
+) -> tuple[type[RunSettings], dict[str, Any], list[Source]]:
+    """Return the class of a run's settings, ``given`` in its names, and the values that select it.
 
     Raises:
         ConfigError: the algorithm does not exist, or a setting is of another method.
@@ -71,9 +74,8 @@ def choose_method(given: Mapping[str, Any], from_run: Path | None) -> tuple[Meth
     elif given["algorithm"] in _LATENT:
         sources.append(_choose_variant(known))
     sources.append(Source(origin, {"algorithm": given["algorithm"]}))
-    selection = {**given, **merge_sources(sources).values}
-    kind = find_trainer(selection).Settings
-    return Method(trainer_name(selection), kind, sources), kind._read_given(nest_model(kind, given))
+    kind = find_trainer({**given, **merge_sources(sources).values}).Settings
+    return kind, kind._read_given(nest_model(kind, given)), sources
 
 
 def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:

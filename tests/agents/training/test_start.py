@@ -142,7 +142,8 @@ def test_ignored_setting_is_named(given, ignored):
 
 
 def test_template_of_a_learned_prior_is_named():
-    settings = build("planner", language={"model": "mini", "kind": "learned", "template": "brief"})
+    language = {"model": "mini", "kind": "learned", "template": "brief"}
+    settings = build("planner", language=language, warm_start="none")
     assert "ignores `language.template`" in " ".join(list_remarks(settings))
 
 
