@@ -106,4 +106,4 @@ rows:
     agent_kwargs: {choose: true, max_new_tokens: 32}
     train: {<<: *short, steps: 1, groups_per_step: 1, group_size: 4}
   - <<: [{algorithms: [unizero, priorzero, random], models: [mini-prior]}, *priorzero, *zork]
-    train: {<<: *short, steps: 2, turns_per_step: 300}
+    train: {<<: *short, steps: 2, turns_per_step: 300, exploring: {grow_to: 400}}
