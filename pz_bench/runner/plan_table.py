@@ -11,8 +11,8 @@ from typing import Any
 from pz_agents.config.files import spell_setting
 from pz_agents.config.origins import flatten_settings
 from pz_agents.learner.memory import size_text
-from pz_agents.models.metering import Spending, sum_spending
-from pz_agents.models.prices import Price, price_of, without_address
+from pz_agents.models.metering import sum_spending
+from pz_agents.models.prices import Price, Spending, price_of, without_address
 from pz_agents.training.progress import format_seconds
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
