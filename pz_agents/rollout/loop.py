@@ -665,11 +665,9 @@ class FailureBudget:
 
     Args:
         in_a_row: how many are too many.
-        advice: the end of the error's message.
     """
 
-    def __init__(self, in_a_row: int = _IN_A_ROW, advice: str = "") -> None:
-        self._advice = advice
+    def __init__(self, in_a_row: int = _IN_A_ROW) -> None:
         self._recent: deque[bool] = deque(maxlen=_WINDOW)
         self._streak: list[str] = []
         self._in_a_row, self._more = in_a_row, 0
@@ -707,5 +705,5 @@ class FailureBudget:
             what = what or f"{len(self._streak)} episodes in a row"
             last = "\n  ".join(self._streak[-_SHOWN_FAILURES:])
             raise FailureBudgetError(
-                f"{what} failed, so the run is broken. The last were:\n  {last}{self._advice}"
+                f"{what} failed, so the run is broken. The last were:\n  {last}"
             )

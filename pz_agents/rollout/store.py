@@ -391,17 +391,12 @@ def _check_host(path: Path, role: Role) -> None:
     """Raise InfraError if the other role has the store open on another machine."""
     for name in set(_names("both")) - set(_names(role)):
         holder = find_other_host(_lock_file(path, name))
-        if holder is None:
-            continue
-        problem = (
-            f"{path} is open on the host {holder.name}, and SQLite cannot share it over a network"
-        )
-        if not holder.is_this_machine:
+        if holder is not None and not holder.is_this_machine:
             raise InfraError(
-                f"{problem}. Start both commands on {holder.name}. For several nodes, use one "
+                f"{path} is open on the host {holder.name}, and SQLite cannot share it over a "
+                f"network. Start both commands on {holder.name}. For several nodes, use one "
                 "command on a Ray cluster"
             )
-        _logger.warning("%s. That host seems to be a container on this machine", problem)
 
 
 def _names(role: Role) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from pz_agents.runtime import open_runtime
 from pz_agents.training import run
 from pz_agents.training.metrics import plot_metrics
 from pz_agents.training.steps import Steps
-from pz_agents.training.verdict.judge import gives_verdict
+from pz_agents.training.verdict import judge
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -30,9 +30,8 @@ def with_plots():
 @pytest.fixture(scope="module", autouse=True)
 def _no_verdicts():
     """Runs get a verdict only where a test asks for one."""
-    token = gives_verdict.set(False)
-    yield
-    gives_verdict.reset(token)
+    with mock.patch.object(judge, "count_episodes", lambda given: given.verdict_episodes or 0):
+        yield
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -13,7 +13,6 @@ must. The result always plays its first few. The others then play no more than i
 from __future__ import annotations
 
 import contextlib
-import contextvars
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence, Set
@@ -56,9 +55,6 @@ from pz_envs.errors import DataError, PzError
 from pz_envs.seeding import generator
 from pz_envs.textenv import known_commands
 
-gives_verdict = contextvars.ContextVar("gives_verdict", default=True)
-"""Whether a run without `verdict_episodes` gets a verdict. A timed run turns this off."""
-
 _FEWEST_TRAINED = 64
 _FEWEST, _MOST = 32, 128
 _FEW_EPISODES = 8
@@ -95,8 +91,6 @@ def count_episodes(settings: Any) -> int:
     if settings.verdict_episodes is not None:
         return int(settings.verdict_episodes)
     trained = int(settings.steps) * episodes_per_step(settings)
-    if not gives_verdict.get():
-        return 0
     if trained < _FEWEST_TRAINED:
         return _FEW_EPISODES
     if getattr(settings, "turns_per_step", 0):

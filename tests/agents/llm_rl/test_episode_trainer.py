@@ -106,6 +106,7 @@ def test_a_script_trains_stops_resumes_and_gets_what_the_command_line_gets(micro
         ({"loss_type": "sapo"}, {}, "`loss_type`.*Write one of dapo"),
         ({"loss_type": "bnpo"}, {}, "Write 'dapo'"),
         ({"loss_type": "cispo", "epsilon_high": 0.2}, {}, "`epsilon_high` as the cap"),
+        ({"epsilon_high": 0.2}, {"algorithm": "cispo"}, "`epsilon_high` as the cap"),
         ({"loss_type": "grpo"}, {"algorithm": "opmd"}, "no part of opmd's loss"),
         ({"weight_decay": 0.1}, {}, "AdamW without weight decay"),
         ({"use_vllm": True, "vllm_mode": "server"}, {}, "engines=N"),

@@ -14,7 +14,7 @@ from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict import Verdict, build_verdict, compare, judge, read_verdict
-from pz_agents.training.verdict.judge import count_episodes, gives_verdict
+from pz_agents.training.verdict.judge import count_episodes
 from pz_agents.training.verdict.measures import tabulate
 from pz_agents.training.verdict.samples import estimate, paired_sign
 from pz_agents.training.verdict.start import can_rebuild
@@ -89,9 +89,7 @@ def test_success_is_shown_beside_partial_credit():
     ],
 )
 def test_the_verdict_is_sized_by_the_run(given, episodes):
-    token = gives_verdict.set(True)
     assert count_episodes(settings_of({"env": LINE, **given})) == episodes
-    gives_verdict.reset(token)
 
 
 @pytest.mark.parametrize(
