@@ -16,7 +16,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.platforms import read_boot_id
@@ -192,19 +192,13 @@ def is_taken(file: Path) -> bool:
         os.close(descriptor)
 
 
-class Host(NamedTuple):
-    """Where a lock is held. Containers on one machine have different names."""
-
-    name: str
-    is_this_machine: bool
-
-
-def find_other_host(file: Path) -> Host | None:
-    """Return the host that holds the lock ``file``; None if it is this one, or not known."""
+def find_other_host(file: Path) -> str | None:
+    """Return the host that holds the lock ``file``; None if it is on this machine, or not known."""
     lines = file.read_text("utf-8", "replace").split("\n") if is_taken(file) else []
-    if len(lines) < 3 or lines[1] == os.uname().nodename:
+    # Containers on one machine have different names.
+    if len(lines) < 3 or lines[1] == os.uname().nodename or lines[2] == read_boot_id():
         return None
-    return Host(lines[1], lines[2] == read_boot_id())
+    return lines[1]
 
 
 def _open(file: Path) -> int:

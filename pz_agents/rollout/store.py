@@ -390,11 +390,10 @@ def check_free(path: Path, role: Role) -> None:
 def _check_host(path: Path, role: Role) -> None:
     """Raise InfraError if the other role has the store open on another machine."""
     for name in set(_names("both")) - set(_names(role)):
-        holder = find_other_host(_lock_file(path, name))
-        if holder is not None and not holder.is_this_machine:
+        if (host := find_other_host(_lock_file(path, name))) is not None:
             raise InfraError(
-                f"{path} is open on the host {holder.name}, and SQLite cannot share it over a "
-                f"network. Start both commands on {holder.name}. For several nodes, use one "
+                f"{path} is open on the host {host}, and SQLite cannot share it over a "
+                f"network. Start both commands on {host}. For several nodes, use one "
                 "command on a Ray cluster"
             )
 
