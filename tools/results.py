@@ -139,7 +139,7 @@ def write_summary(summary: Entry, language: str) -> str:
         lines.append([names.get(language, names["en"]), *means])
     table = "\n".join(f"| {' | '.join(line)} |" for line in lines)
     text = _FIGURE.sub(lambda m: write_mean(board, m[1], m[2]), summary["text"][language])
-    return text.strip().format(table=table)
+    return text.strip().format(table=table if columns else write_main_table(summary["suite"]))
 
 
 def write_cell(board: Leaderboard, label: str, heading: str, language: str) -> str:
@@ -183,7 +183,7 @@ def pages() -> dict[Path, str]:
     }
     for summary in LIST["summaries"]:
         if "page" in summary:
-            parts[summary["page"]].append(write_summary(summary, "en"))
+            parts.setdefault(summary["page"], []).append(write_summary(summary, "en"))
     return {ROOT / name: _fill(ROOT / name, part) for name, part in parts.items()}
 
 

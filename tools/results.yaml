@@ -10,7 +10,7 @@ words:
 
 # Results in prose, in their order on their page.
 #   page: a page of the manual, where it follows the questions; by default both READMEs.
-#   text: by language. It may have {table}, and figures such as {ROW @ COLUMN}.
+#   text: by language. It may have {table}, by default the suite's first, and figures such as {ROW @ COLUMN}.
 #   columns: the suite's headings, with those to show, by language.
 #   rows: the suite's labels, with their names by language.
 summaries:
@@ -81,6 +81,12 @@ summaries:
 
         **Search.** Planning in pz's text world model wins {planner @ Sokoban 6×6} % of new one-box 6×6 rooms in Sokoban, where it was tuned. The same run
         wins {blind, 256 @ Sokoban 6×6} % with a longer blind search, and {no search @ Sokoban 6×6} % with none. UniZero's latent model wins {latent model @ Sokoban 6×6} %.
+
+  - suite: attempts
+    page: docs/algorithms/attempts.md
+    text:
+      en: |
+        {table}
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,

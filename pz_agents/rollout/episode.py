@@ -148,8 +148,11 @@ class LiveEpisode:
     invalid_streak: int = 0
     repeats: int = 0
     cut_by_game: bool = False
-    attempt_began: float = 0.0
     ending: Truncation = ""
+    attempt_began: float = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.attempt_began = self.began
 
     @property
     def _watch(self) -> Watch | None:

@@ -278,9 +278,7 @@ class _Rollout:
             self._random.add(spec.env_id, is_alone=not self._live)
             slot = self._take_slot(spec.env_id)
             now = self._now()
-            self._live[slot] = LiveEpisode(
-                next(self._order), spec, slot, now, now, attempt_began=now
-            )
+            self._live[slot] = LiveEpisode(next(self._order), spec, slot, began=now, asked=now)
             options = self._options
             if spec.kind == CONTROL:
                 options = {**(options or {}), "attempts": 1}

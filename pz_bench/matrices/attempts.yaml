@@ -1,8 +1,13 @@
-# Meta-RL over three attempts at Lock. Both learners play 9,600 episodes, from a fresh model.
+# Meta-RL over three attempts at Lock. Both learners play 19,200 episodes, from a fresh model.
 name: attempts
 title: Learning from one's own attempts
 question: Does GRPO learn to use what its first attempt has shown?
-seeds: [0, 1, 2]
+answer: >-
+  Yes. Within three attempts it wins {grpo with attempts @ Lock} %, which is {grpo with attempts >
+  grpo in the bare game, retried @ Lock} points more than GRPO that was trained in the bare game.
+  Without its memory it wins no more than in its first attempt.
+controls: ["grpo in the bare game, retried"]
+seeds: [3, 4, 5]
 defaults: {episodes: all}
 rows:
   - &lock
@@ -13,7 +18,7 @@ rows:
     env_kwargs: {attempts: 3}
   - <<: *lock
     label: grpo in the bare game, retried
-    train: {env_kwargs: {attempts: 1}}
+    train: {env_kwargs: {attempts: 1}, early_stopping: null}
     # As in its training. A greedy policy would repeat its first attempt.
     agent_kwargs: {temperature: 3.0}
   - algorithms: [random]

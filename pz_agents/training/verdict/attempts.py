@@ -11,28 +11,22 @@ ByAttempt = Mapping[str, Sequence[float]] | None
 
 
 def describe_attempts(episodes: Sequence[ByAttempt], tasks: Sequence[str]) -> Iterator[str]:
-    """Yield the percent won within each attempt, and the score where there is partial credit.
+    """Yield the percent won within each attempt, and the score where there is partial credit."""
+    measures = {"success": "won within"}
+    if any(episode and episode["success"] != episode["score_norm"] for episode in episodes):
+        measures["score_norm"] = "score after"
+    for key, title in measures.items():
+        own, control = (_estimate(name, episodes, tasks) for name in (key, key + NO_MEMORY))
+        label = f"{title} {' / '.join(map(str, range(1, len(own) + 1)))} attempts"
+        for text, cells in ((label, own), ("  without memory", control)):
+            if cells:
+                yield f"  {text:<{len(label)}}  {' '.join(cells)}".rstrip()
 
-    Args:
-        episodes: the ``by_attempt`` of each episode; None leaves it out.
-        tasks: the task of each.
-    """
-    has_partial_credit = any(one and one["success"] != one["score_norm"] for one in episodes)
-    measures = {"success": "won within", "score_norm": "score after"}
-    for measure, title in list(measures.items())[: 1 + has_partial_credit]:
-        for suffix in ("", NO_MEMORY):
-            key = measure + suffix
-            pairs = zip(episodes, tasks, strict=False)
-            known = [(one[key], task) for one, task in pairs if one and key in one]
-            if not known:
-                continue
-            rows, clusters = zip(*known, strict=True)
-            clusters = clusters if len(set(clusters)) > 1 else ()  # in one game, luck varies
-            means = [estimate("score", column, clusters) for column in zip(*rows, strict=False)]
-            numbers = " / ".join(map(str, range(1, len(means) + 1)))
-            label = f"{title} {numbers} attempts"
-            cells = (
-                f"{100 * m.mean:5.1f} % [{100 * m.low:.0f}, {100 * m.high:.0f}]" for m in means
-            )
-            label = "  without memory".ljust(len(label)) if suffix else label
-            yield f"  {label}  {' '.join(f'{cell:<18}' for cell in cells)}".rstrip()
+
+def _estimate(key: str, episodes: Sequence[ByAttempt], tasks: Sequence[str]) -> list[str]:
+    """Return the mean of a figure after each attempt, with its interval."""
+    known = {n: episode[key] for n, episode in enumerate(episodes) if episode and key in episode}
+    clusters = [tasks[n] for n in known] if len(set(tasks)) > 1 else []  # else only luck varies
+    columns = zip(*known.values(), strict=True)
+    percents = ([100 * x for x in estimate("score", column, clusters)[:3]] for column in columns)
+    return [f"{mean:5.1f} % [{low:.0f}, {high:.0f}]".ljust(18) for mean, low, high in percents]

@@ -69,7 +69,6 @@ class Environment:
     label: str = ""
     display_name: str = ""
     subset_of: str = ""
-    is_attempt: bool = False
     shows_deviation: bool = False
 
     @property

@@ -162,10 +162,11 @@ def list_column_notes(board: Leaderboard, part: Part) -> list[str]:
     if part.deviation:
         seeds = [len(score.seeds) for row in alone.rows for score in row.scores if score.seeds]
         notes.append(f"Mean ± sample standard deviation over seeds. Seeds: {number_range(seeds)}.")
+    tasks = {c.name: [score.tasks for _, score in alone.results(c)] for c in alone.environments}
     sizes = [
-        f"{column.heading} {number_range([score.tasks for _, score in alone.results(column)])}"
+        f"{column.heading} {number_range(tasks[column.name])}"
         for column in part.subsets
-        if column.metric == board.column(column.subset_of).metric and not column.is_attempt
+        if tasks[column.name] != tasks[column.subset_of]
     ]
     if sizes:
         notes.append(f"Subsets of the same episodes, with their tasks: {', '.join(sizes)}.")

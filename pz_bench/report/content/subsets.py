@@ -44,7 +44,6 @@ def add_subsets(
                 label=heading,
                 display_name="",
                 subset_of=column.name,
-                is_attempt=layout not in layouts,
             )
             if layout.metric is not None:
                 subset = replace(subset, metric=layout.metric, returns=None)
