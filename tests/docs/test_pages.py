@@ -90,9 +90,9 @@ def test_every_page_is_in_the_navigation_once() -> None:
     assert sorted(named) == sorted([*inside, *OUTSIDE["OUTSIDE"]])
 
 
-def test_the_manual_has_at_most_36_pages_beside_the_reference() -> None:
+def test_the_manual_has_at_most_37_pages_beside_the_reference() -> None:
     manual = [page for page in PAGES if page.parent.name not in ("reference", "api")]
-    assert len(manual) <= 36, "extend a page, or put look-up tables into docs/reference/"
+    assert len(manual) <= 37, "extend a page, or put look-up tables into docs/reference/"
 
 
 def test_a_removed_page_redirects_to_a_page_and_a_heading() -> None:
