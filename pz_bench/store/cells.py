@@ -44,6 +44,7 @@ from pz_bench.store.progress import RATE_LIMITED, is_rate_limited
 from pz_envs._version import PACKAGES, VERSION
 from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
+from pz_envs.pickles import pickle_by_names
 
 Status = Literal["done", "partial", "failed", "not_run"]
 
@@ -57,6 +58,7 @@ _OPTIONAL = (
 )
 
 
+@pickle_by_names
 @dataclass(frozen=True, slots=True)
 class CellResult:
     """A cell and what is known of it: ``cell.json``, and its episodes where they were read too.

@@ -11,8 +11,10 @@ from stored_samples import list_formats
 import pz_bench
 from pz_bench import report, store
 from pz_bench.cli import main
+from pz_bench.report.content.board import Row
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs._version import VERSION
+from pz_envs.errors import DataError
 
 SAMPLES = Path(__file__).parent / "cells"
 AGENT = 'def up(observation, info):\n    return "+"\n'
@@ -165,3 +167,9 @@ def test_a_newer_last_episode_is_not_dropped_as_a_torn_line(open_sample):
 def test_a_pickled_cell_keeps_its_fields():
     cell = store.read_result(store.cell_folders(SAMPLES / "format-12")[0])
     assert pickle.loads(pickle.dumps(cell)) == cell
+
+
+@pytest.mark.parametrize(("kind", "field_count"), [(store.CellResult, 43), (Row, 31)])
+def test_results_that_0_12_pickled_are_refused(kind, field_count):
+    with pytest.raises(DataError, match="Another release"):
+        kind.__new__(kind).__setstate__([None] * field_count)
