@@ -84,7 +84,7 @@ def test_fresh_model_with_an_option_gets_the_games_words(tmp_path):
 
 
 def test_given_steps_are_all_taken():
-    assert build(steps=500).early_stopping is None
+    assert build(steps=600).early_stopping is None
 
 
 def test_slow_start_is_not_stopped():
