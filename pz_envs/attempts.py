@@ -35,6 +35,10 @@ class Attempts(WrappedEnv):
         attempt_turns: the turn limit of each.
     """
 
+    attempts: int
+    _lost: list[Mapping[str, Any]]
+    _commands: list[str]
+
     def __init__(self, game: TextEnv, attempts: int, attempt_turns: int) -> None:
         super().__init__(game)
         vars(self).update(_inner=game, fully_observed=False, _lost=[], _commands=[], _earned=0.0)

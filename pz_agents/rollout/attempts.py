@@ -40,7 +40,7 @@ def _tabulate(
     results: Sequence[tuple[bool, float]], attempts: int, suffix: str = ""
 ) -> dict[str, list[float]]:
     """Return success and score after each attempt; the last result holds for all later ones."""
-    wins, scores = zip(*results, *results[-1:] * (attempts - len(results)), strict=True)
+    wins, scores = zip(*results, *[results[-1]] * (attempts - len(results)), strict=True)
     return {f"success{suffix}": list(map(float, wins)), f"score_norm{suffix}": list(scores)}
 
 

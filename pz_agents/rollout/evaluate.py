@@ -159,12 +159,12 @@ def play_held_out(
     check_episodes(episodes if isinstance(episodes, int) else len(episodes))
     numbers = range(episodes) if isinstance(episodes, int) else episodes
     specs = list_held_out(env_id, numbers, first_seed)
-    play = partial(run_episodes, player, make_env=make, **options)
+    play = partial(run_episodes, player, make_env=make)
     if catalog.split_attempts(env_id, kwargs)[0] > 1:
-        return play_with_controls(play, specs)
+        return play_with_controls(partial(play, **options), specs)
     if getattr(list_wrapped(player)[-1], "_needs_attempts", False):
         raise ConfigError(NEEDS_ATTEMPTS)
-    return play(specs)
+    return play(specs, **options)
 
 
 def _warn_of_other_play(

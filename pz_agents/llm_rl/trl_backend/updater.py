@@ -193,7 +193,7 @@ class TrlUpdater(RunUpdater):
                 output = model(**inputs, shift_labels=ids[None], fused_lm_head=True)
                 entropies = output.log_probs if output.entropy is None else output.entropy
                 return at_mask(output.log_probs[0], mask), entropies[0], None
-            kept, columns = columns.unique(return_inverse=True)
+            kept, columns = torch.unique(columns, return_inverse=True)
             logits = model(**inputs, logits_to_keep=kept, use_cache=False).logits[rows, columns]
         head = torch.nn.Identity()
         log_probs, entropies = pick_in_chunks(
