@@ -209,6 +209,13 @@ questions:
     controls: {"lookahead, no prior": lookahead without a language model}
     not_controls: [teacher]
     answer: It beats the initial model, but not a method that has no language model.
+  - suite: attempts
+    page: benchmarks/README.md
+    question: Does GRPO learn from its own attempts?
+    game: Lock with three attempts, a game built for it
+    row: grpo with attempts
+    column: Lock
+    answer: Yes. It nearly reaches the exact optimum.
   - suite: reflection
     page: benchmarks/README.md
     question: Does R3L's reflection help when wins are rare?

@@ -1,4 +1,5 @@
-# Meta-RL over three attempts at Lock. Both learners play 19,200 episodes, from a fresh model.
+# Meta-RL over three attempts at Lock. Both learners begin as a fresh model, and get 19,200
+# episodes. The one with attempts may stop sooner, once its reward no longer rises.
 name: attempts
 title: Learning from one's own attempts
 question: Does GRPO learn to use what its first attempt has shown?
