@@ -247,9 +247,11 @@ def split_attempts(env_id: str, kwargs: Mapping[str, Any]) -> tuple[int, Mapping
     """
     if "attempts" not in kwargs:
         return 1, kwargs
-    row, own = find(env_id), dict(kwargs)
-    if "attempts" in {*inspect.signature(_factory(row)).parameters, *_game_parameters(row)}:
-        return 1, kwargs
+    if not env_id.startswith("pz/"):
+        row = find(env_id)
+        if "attempts" in {*inspect.signature(_factory(row)).parameters, *_game_parameters(row)}:
+            return 1, kwargs
+    own = dict(kwargs)
     if (text := str(own.pop("attempts"))) not in map(str, range(1, MAX_ATTEMPTS + 1)):
         raise ConfigError(f"attempts={text:.40}: allowed are 1 to {MAX_ATTEMPTS}")
     return int(text), own

@@ -40,7 +40,8 @@ from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory
-from pz_envs.catalog import count_tasks, families, make_env
+from pz_envs.attempts import Attempts
+from pz_envs.catalog import count_tasks, families, make_env, split_attempts
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import TextEnv, text_env
 
@@ -487,7 +488,10 @@ def env_factory(
         mixture = find_mixture(split)
         # Imitation teaches a row without an instruction, so it is asked without one.
         bare = {"instruction": ""} if imitates(settings.algorithm) else {}
-        return lambda env_id: DataEnv(mixture, **{**settings.env_kwargs, **bare})
+        attempts, own = split_attempts(DATA_ENV, {**settings.env_kwargs, **bare})
+        if attempts > 1:
+            return lambda env_id: Attempts(DataEnv(mixture, **own), attempts, 1)
+        return lambda env_id: DataEnv(mixture, **own)
     if environment.env == QUESTIONS_ENV:
         return partial(make_env, **_questions_arguments(environment.env_kwargs, split))
     commands = True if getattr(agent, "needs_admissible_commands", False) else None

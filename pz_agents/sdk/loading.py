@@ -395,8 +395,9 @@ def _load_named(spec: str) -> Any:
     place, _, name = spec.rpartition(":")
     if not (place and name):
         known = agent_names()
+        hint = f" For the folder, write ./{spec}." if os.path.isdir(spec) else ""
         raise WrongAgentError(
-            f"No agent `{spec}`.{did_you_mean(spec, known)} Known: {', '.join(known)}; "
+            f"No agent `{spec}`.{hint or did_you_mean(spec, known)} Known: {', '.join(known)}; "
             "or give a run's folder, package.module:Name, path/file.py:Name, program:COMMAND or "
             "external:COMMAND"
         )

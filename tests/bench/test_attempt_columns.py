@@ -44,6 +44,19 @@ def test_table_shows_each_attempt_and_keeps_other_numbers_of_them_apart(tmp_path
     assert not json.loads(Path("leaderboards/t.json").read_text())["comparisons"]
 
 
+@pytest.mark.slow
+def test_game_that_is_scored_by_returns_shows_its_wins_by_attempt(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    row = {"environments": ["FrozenLake-v1"], "episodes": 40, "algorithms": ["random"]}
+    row["env_kwargs"] = {"attempts": 3, "render_mode": "ansi"}
+    Path("t.yaml").write_text(yaml.safe_dump({"name": "t", "seeds": [0], "rows": [row]}))
+    assert main(["run", "--matrix", "t.yaml", "-j", "1"]) == 0
+    lines = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
+    (second,) = (line for line in lines if line["column"].endswith("Within 2"))
+    assert second["metric"] == "success"
+    assert float(second["value"]) > 0
+
+
 @pytest.mark.parametrize(("algorithm", "reflections"), [("zeroshot", 0), ("reflexion", 2)])
 def test_highest_bill_has_all_attempts_and_their_control(algorithm, reflections):
     def count_requests(name, kwargs):

@@ -13,7 +13,7 @@ ByAttempt = Mapping[str, Sequence[float]] | None
 def describe_attempts(episodes: Sequence[ByAttempt], tasks: Sequence[str]) -> Iterator[str]:
     """Yield the percent won within each attempt, and the score where there is partial credit."""
     measures = {"success": "won within"}
-    if any(episode and episode["success"] != episode["score_norm"] for episode in episodes):
+    if any(0 < score < 1 for episode in episodes if episode for score in episode["score_norm"]):
         measures["score_norm"] = "score after"
     for key, title in measures.items():
         own, control = (_estimate(name, episodes, tasks) for name in (key, key + NO_MEMORY))

@@ -69,10 +69,12 @@ def _list_attempt_views(
     column: Environment, lines: Mapping[str, Line]
 ) -> Iterator[tuple[Subset, _View]]:
     attempts = count_attempts(column, lines)
+    # A return belongs to the whole episode, so its attempts show their wins.
+    subset = partial(Subset, metric="success" if column.returns else None)
     for number in range(1, attempts):
-        yield Subset(heading=f"Within {number}"), partial(_stop_after, number, "")
+        yield subset(heading=f"Within {number}"), partial(_stop_after, number, "")
     for number in range(2, attempts + 1):
-        yield Subset(heading=f"No memory, {number}"), partial(_stop_after, number, NO_MEMORY)
+        yield subset(heading=f"No memory, {number}"), partial(_stop_after, number, NO_MEMORY)
 
 
 def _stop_after(attempts: int, suffix: str, episode: EpisodeRecord) -> EpisodeRecord | None:
