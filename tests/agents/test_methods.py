@@ -2,7 +2,7 @@
 
 import pytest
 
-from pz_agents.algorithms import ALGORITHMS, load_trainer
+from pz_agents.algorithms import ALGORITHMS, find_trainer
 from pz_agents.methods import METHODS, method_name
 from pz_agents.priorzero.schedule import forecast_updates
 from pz_agents.training.run import settings_of
@@ -26,7 +26,7 @@ SPELLINGS = [
 def test_a_method_starts_with_its_name_and_an_environment(name, tmp_path):
     settings = settings_of({"algorithm": name, "env": LINE})
     assert method_name(settings.resolved()) == name
-    kind = load_trainer(settings.algorithm)
+    kind = find_trainer(settings)
     kind.check(settings)
     kind(settings, tmp_path, None).close()
     assert settings_of({"algorithm": name, "env": LINE, "preset": "smoke"}).steps == 2

@@ -199,7 +199,7 @@ def test_a_process_left_behind_is_found(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(checks, "_GRACE_S", 0.2)
     try:
         with pytest.raises(AssertionError, match="outlive close"):
-            _nothing_left(_Subject("careless", None, Careless, (0,)))
+            _nothing_left(_Subject("careless", None, Careless, (0,), {}))
     finally:
         for child in Careless.children:
             child.kill()

@@ -55,10 +55,10 @@ def model_tasks(run: Draft) -> Iterator[Choice]:
     if not (games := run.games):
         return
     model, is_default = run.model, NONE not in run.presets
-    is_specialist = model in SPECIALISTS and len(games) == 1 and games.start.match
-    easy = read_table("games", "easy_tasks").get(catalog.find(run["env"]).id)
-    if is_default and is_specialist and easy and run.record is None:
-        yield Choice("tasks that small models can learn", {"env_kwargs": easy})
+    is_specialist = is_default and model in SPECIALISTS and len(games) == 1 and games.start.match
+    if is_specialist and run.record is None:
+        easy = read_table("games", "easy_tasks").get(catalog.find(run["env"]).id)
+        yield Choice("tasks that small models can learn", {"env_kwargs": easy} if easy else {})
     is_bundled = is_default and model == games.start.model
     if not is_bundled and (kwargs := read_record(run).in_env(run["env"]).env_kwargs):
         yield Choice(RECORDED, {"env_kwargs": kwargs})

@@ -337,6 +337,7 @@ def opened(monkeypatch):
         return env
 
     monkeypatch.setattr(catalog, "make_env", watched)
+    monkeypatch.setattr("pz_agents.llm_rl.collector.make_env", watched)
     return envs, purposes
 
 

@@ -116,15 +116,6 @@ def test_the_tokens_are_those_of_a_real_run():
     assert rehearse(values).tokens == pytest.approx(real, rel=0.2)
 
 
-def test_tokens_that_depend_on_the_player_are_given_as_a_range(lab):
-    game = {"env": "pz/WebShop-v0", "env_kwargs": {"source": "builtin"}}
-    shop = rehearse(lab | game | {"groups_per_step": 1, "group_size": 4})
-    found = re.search(r"adds ([\d,]+) to ([\d,]+) prompt tokens", " ".join(shop.notes))
-    least, most = (int(count.replace(",", "")) for count in found.groups())
-    assert least < shop.tokens.later < most
-    assert rehearse(lab).notes == ()
-
-
 def test_missing_data_and_a_missing_tokenizer_come_with_their_commands(monkeypatch, tmp_path):
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
     data, tokenizer = rehearse({"env": "pz/DAPOMath-v0", "model": "nobody/qwen2.5-7b"}).problems

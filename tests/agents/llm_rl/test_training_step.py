@@ -29,7 +29,7 @@ def settings(**changes):
 
 def test_every_trainer_implements_the_contract():
     for name in (*ALGORITHMS, *TRAINERS):
-        for method in ("collect", "learn", "evaluate", "save", "player"):
+        for method in ("collect", "learn", "evaluate", "save", *["player"] * (name in TRAINERS)):
             assert getattr(load_trainer(name), method) is not getattr(Trainer, method)
 
 

@@ -165,7 +165,10 @@ def test_game_keeps_its_bundled_model_and_turn_limit(algorithm):
 def test_questions_of_a_file_are_asked_again(tmp_path):
     rows = (json.dumps({"question": f"What is {n} + 1?", "answer": n + 1}) for n in range(60))
     (tmp_path / "q.jsonl").write_text("\n".join(rows))
-    given = {"datasets": [{"path": str(tmp_path / "q.jsonl")}], "env_kwargs": THREE}
+    given = {
+        "datasets": [{"path": str(tmp_path / "q.jsonl"), "split": "both"}],
+        "env_kwargs": THREE,
+    }
     policy = train(model="tiny", preset="smoke", verdict_episodes=4, out=tmp_path / "run", **given)
     assert "won within 1 / 2 / 3 attempts" in str(policy.verdict)
     assert json.loads((tmp_path / "run/metrics.jsonl").read_text().splitlines()[0])["turns"] > 2
