@@ -65,8 +65,12 @@ class Settings(pydantic.BaseModel):
 def _read_annotation(kind: type[Settings], name: str) -> tuple[list[Any], bool]:
     """Return the types that a field allows, and whether all of them are lists."""
     types = _union_members(kind.model_fields[name].annotation)
-    is_list = (get_origin(t) in (list, Sequence) or get_args(t)[1:] == (...,) for t in types)
-    return types, all(is_list)
+    return types, all(map(_is_list, types))
+
+
+def _is_list(annotation: Any) -> bool:
+    """Return whether an annotation is a sequence of any length. Stored objects name this."""
+    return get_origin(annotation) in (list, Sequence) or get_args(annotation)[1:] == (...,)
 
 
 def _union_members(annotation: Any) -> list[Any]:

@@ -2,6 +2,7 @@
 
 import copy
 import json
+import pickle
 from dataclasses import fields
 
 import pytest
@@ -104,3 +105,8 @@ def test_old_config_starts_a_new_run(tmp_path):
 def test_replay_without_observations_gets_them_from_its_states(instruction):
     state = state_text("Win.\nA hall." if instruction else "A hall.", ["north"])
     assert upgrade_observations([state], instruction) == ("A hall.",)
+
+
+@pytest.mark.parametrize("name", ["_is_list", "_union_members", "_read_annotation"])
+def test_names_that_a_stored_settings_class_refers_to_stay(name):
+    assert callable(pickle.loads(f"cpz_agents.config\n{name}\n.".encode()))
