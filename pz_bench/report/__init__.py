@@ -33,7 +33,7 @@ __all__ = ["Leaderboard", "build", "differences", "files", "load", "render_termi
 
 _MOST_LETTERS = 12
 _KEPT = (".md", ".csv", ".json")
-_MARKDOWN_PICTURES = ("-training.svg", "-scores.svg", "-simulations.svg", "-evaluations.svg")
+_MARKDOWN_PICTURES = ("-training.svg", "-scores.svg", "-evaluations.svg")
 
 
 def load(runs: Path, name: str) -> Leaderboard:

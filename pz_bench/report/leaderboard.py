@@ -64,7 +64,6 @@ from pz_bench.report.content.published import (
 )
 from pz_bench.report.content.replication import replicate, why_no_row
 from pz_bench.report.content.short_names import shorten_rows
-from pz_bench.report.content.simulations import find_simulation_curves
 from pz_bench.report.content.standings import add_standings, describe_own_wording
 from pz_bench.report.content.variants import Variants
 from pz_bench.scores import Score, rounded
@@ -197,11 +196,6 @@ def build(
         origin=None if runs is None else Origin(runs, lines),
         mixed_code=tuple(_find_mixed_code(lines, environments)),
         absent=tuple(absent),
-        simulation_curves=tuple(
-            curve
-            for column in environments
-            for curve in find_simulation_curves(rows, lines, column)
-        ),
     )
     if games.is_table_of_games(cells, environments, tables):
         board = _with_games(board, lines, training or {})

@@ -1,4 +1,4 @@
-"""The matrix from-rewards, and what its page shows: wins, simulations and costs."""
+"""The matrix from-rewards, and what its page shows: wins and costs."""
 
 import subprocess
 import sys
@@ -23,36 +23,6 @@ from pz_bench.runner import plan
 from pz_bench.runner.cell_notes import storing_cpu_time
 
 LINE, SHOP = "pz/NumberLine-v0", "pz/WebShop-v0"
-
-
-@pytest.fixture
-def sized(make_cell):
-    return [
-        make_cell("a.py:A", LINE, [1, size > 4], agent_kwargs={"simulations": size, "rule": rule})
-        for rule, size in (("x", 16), ("x", 4), ("y", 1), ("y", 64), ("z", 4))
-    ]
-
-
-def test_curves_join_rows_that_differ_in_simulations(sized):
-    curves = report.build(sized, "s").simulation_curves
-    assert [(curve.name, curve.simulations) for curve in curves] == [
-        ("a.py:A (rule=x)", (4, 16)),
-        ("a.py:A (rule=y)", (1, 64)),
-    ]
-
-
-def test_curve_reads_simulations_of_training(make_cell):
-    trained = make_cell("unizero", LINE, [1], train={"search": {"simulations": 8}})
-    played = make_cell("unizero", LINE, [0], agent_kwargs={"simulations": 1})
-    (curve,) = report.build([trained, played], "s").simulation_curves
-    assert curve.simulations == (1, 8)
-
-
-@pytest.mark.slow
-def test_pages_plot_simulations(sized):
-    files = report.files(report.build(sized, "s"))
-    assert b"(s-simulations.svg)" in files["s.md"].partition(b"<details>")[0]
-    assert all(b"simulations per move" in files[name] for name in ("s.html", "s-simulations.svg"))
 
 
 def test_imagined_steps_outlast_the_transcript():

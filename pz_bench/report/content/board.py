@@ -271,16 +271,6 @@ class HeldOutCurve:
 
 
 @dataclass(frozen=True, slots=True)
-class SimulationCurve:
-    """Rows of one column that differ only in their ``simulations``, which rise along ``rows``."""
-
-    name: str
-    environment: str
-    simulations: tuple[int, ...]
-    rows: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True)
 class PublishedMethod:
     """A published method's scores in the games of a table.
 
@@ -553,7 +543,6 @@ class Leaderboard:
     mixed_code: tuple[tuple[str, tuple[str, ...]], ...] = ()
     standings: Standings | None = None
     absent: tuple[str, ...] = ()
-    simulation_curves: tuple[SimulationCurve, ...] = ()
     display_names: tuple[tuple[str, str], ...] = ()
 
     def select(self, part: Part) -> Leaderboard:
@@ -588,7 +577,6 @@ class Leaderboard:
             answer_columns=(),
             warnings=(),
             parts=(),
-            simulation_curves=(),
             standings=None,
             published_methods=self.published_methods if part == self.parts[0] else (),
         )

@@ -29,7 +29,6 @@ from pz_bench.report.plots.curves import (
     plot_curves,
     training_figure,
 )
-from pz_bench.report.plots.simulations import list_searched_columns, plot_simulations
 from pz_bench.stats import ENOUGH_SEEDS
 from pz_bench.texttable import percent
 
@@ -68,8 +67,6 @@ def _list_plots(board: Leaderboard) -> Iterator[tuple[str, Plot]]:
     groups += [*board.averaged_families, *columns]
     if scored := [group for group in groups if _bars(board, group)]:
         yield "scores", _plot_bars(board, scored)
-    if searched := list_searched_columns(board):
-        yield "simulations", plot_simulations(board, searched)
     if _profiled(board):
         yield "profiles", _plot_profiles(board)
     for name, sheet in name_sheets(board).items():

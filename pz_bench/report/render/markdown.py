@@ -25,7 +25,6 @@ _ENTITIES = str.maketrans({"&": "&amp;", "<": "&lt;", "~": "&#126;", "$": "&#36;
 # An interval stays as it reads, unless what follows would make it a link.
 _ESCAPED_INTERVAL = re.compile(r"\\\[([-+−\d.]+, [-+−\d.]+)\\\](?![(:])")
 _PLOTS = {
-    "simulations": "Score by simulations",
     "training": "Learning curves",
     "evaluations": "Held-out curves",
     "scores": "Scores with intervals",
