@@ -272,14 +272,11 @@ def _with_games(
         for row, _ in board.results(column)
     )
     limits = {score.max_turns for row in board.rows for score in row.scores}
-    by_game, on_average = games.compare_rows(board.rows, lines, board.environments)
     return replace(
         board,
         in_points=True,
         held_out_curves=tuple(filter(None, curves)),
         published_methods=tuple(published_methods(board.environments, limits)),
-        comparisons=(*by_game, *board.comparisons),
-        mean_comparisons=tuple(on_average),
     )
 
 

@@ -36,18 +36,7 @@ from pz_bench.texttable import (
 
 OTHER_CODE_MARK = " (other code)"
 
-ComparisonKind = Literal[
-    "trained",
-    "controls",
-    "anchors",
-    "own",
-    "asked",
-    "prior",
-    "preset",
-    "network",
-    "player",
-    "random",
-]
+ComparisonKind = Literal["trained", "controls", "anchors", "own", "asked", "random"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +45,8 @@ class Comparison:
 
     ``kind`` ``trained``: a learner against what it started from, zero-shot play or ``sft``;
     ``controls``: a learner against a control, or a control against its start; ``anchors``: expert
-    minus random, the room there is; ``random``: a row against random play; ``prior``: PriorZero
-    against UniZero; ``preset``: ``frontier`` against another preset; ``network``: UniZero against
-    ``graph``; ``player``: a trained row against one of its `players`; ``own``: a user's algorithm
-    against a built-in learner; ``asked``: any other two.
+    minus random, the room there is; ``random``: a row against random play; ``own``: a user's
+    algorithm against a built-in learner; ``asked``: any other two.
     ``p`` is two-sided, from the t test that gives the interval; ``p_holm`` is the same corrected
     over all comparisons of its kind in the leaderboard.
     ``improvement`` is P(row > against) + half P(equal), ``detectable`` the

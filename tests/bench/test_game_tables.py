@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 import scipy.stats
 
-from pz_bench import report
-from pz_bench.cell import CellSpec, Tasks
+from pz_bench import report, scores
+from pz_bench.cell import CellSpec
 from pz_bench.layout import TableLayout
 from pz_bench.report.content import game_tables
 from pz_bench.report.content.headline import headline
@@ -101,40 +101,16 @@ def test_repeating_a_game_does_not_narrow_a_trained_rows_interval(play):
     assert interval(1) == interval(40)
 
 
-def test_a_prior_is_compared_with_the_same_preset_by_welchs_test(board):
-    assert [(mean.kind, mean.row, mean.against) for mean in board.mean_comparisons] == [
-        ("prior", "frontier with prior", "frontier"),
-        ("prior", "frontier · smollm2", "frontier"),
-        ("preset", "frontier", "unizero"),
-    ]
-    ours, lucky, _ = (c for c in board.comparisons if c.environment == DETECTIVE)
+def test_seeds_in_one_game_are_compared_by_welchs_test(play):
+    cells = play("unizero", FRONTIER, {DETECTIVE: (280, 290, 300)})
+    cells += play("priorzero", FRONTIER, {DETECTIVE: (290, 310, 300)})
+    cells += play("priorzero", SMOLLM2, {DETECTIVE: (350,)})
+    (ours,) = report.build(cells, "s").rank_comparisons
     welch = scipy.stats.ttest_ind([290, 310, 300], [280, 290, 300], equal_var=False)
     assert ours.p == pytest.approx(welch.pvalue, abs=1e-6)
     assert 360 * ours.low == pytest.approx(welch.confidence_interval().low, abs=1e-3)
+    lucky = scores.compare(cells[-1:], cells[:3], "score_norm")
     assert (lucky.low, lucky.is_tested, lucky.stands_out) == (None, False, False)
-    (lead,) = board.leads
-    assert (lead.low, lead.high) == (board.mean_comparisons[0].low, board.mean_comparisons[0].high)
-
-
-@pytest.mark.parametrize(
-    ("points", "verdict"),
-    [
-        ((340, 350, 360), "+60.0 **"),
-        ((280, 310, 290), "+3.3"),
-        ((100, 110, 120), "−180.0 **"),
-    ],
-)
-def test_the_page_says_whether_the_prior_helps(play, points, verdict):
-    cells = play("unizero", FRONTIER, {DETECTIVE: (280, 290, 300)})
-    cells += play("priorzero", FRONTIER, {DETECTIVE: points})
-    cell = game_tables.game_sections(report.build(cells, "s"))[1].table.rows[0][-1]
-    assert cell.text.split()[0] + " **" * cell.strong == verdict
-
-
-def test_one_seed_says_nothing_of_a_prior(board):
-    differences = game_tables.game_sections(board)[1].table
-    assert shown(differences, 1)["Detective"] == "(+60.0)"
-    assert shown(differences, 2)["Detective"] == "+180.0 [+157.3, +202.7]"
 
 
 def test_curves_show_evaluations_by_environment_steps_and_end_with_the_tables_score(play):
@@ -163,7 +139,7 @@ def test_published_scores_stand_only_beside_games_with_a_fixed_seed(play, board)
     free = play("unizero", FRONTIER, {ZORK: (30, 35, 40)})
     fixed = play("unizero", FRONTIER, {ZORK: (60, 60, 60)}, fixed_seed=True, isolated=False)
     both = report.build([*free, *fixed], "s")
-    ours = shown(game_tables.game_sections(both)[0].table, 0)
+    ours = shown(game_tables.published_section(both).table, 0)
     assert (ours["Zork1 (fixed_seed=true)"], "Zork1" in ours) == ("60.0", False)
     assert {figure.environment for figure in both.published} == {both.environments[1].name}
 
@@ -175,31 +151,18 @@ def test_lead_with_one_seed_in_one_game_is_not_called_a_tie(play):
     )
 
 
-def test_the_page_says_what_the_network_adds_and_where_the_lists_come_from(play):
+def test_the_page_says_where_the_lists_come_from(play):
     cells = play("unizero", FRONTIER, {ZORK: (40, 45, 50)}, admissible_mode="survey")
     cells += play("graph", {}, {ZORK: (35, 45, 50)}, admissible_mode="survey")
     board = report.build(cells, "s")
     assert findings.findings(board) == ["frontier is not clearly ahead of graph on Zork1."]
-    assert [mean.kind for mean in board.mean_comparisons] == ["network"]
     assert "The lists of commands draw on each game's walkthrough." in report.to_markdown(board)
-
-
-def test_another_player_is_compared_with_its_own_training_alone(play):
-    searched = play("unizero", FRONTIER, {ZORK: (40, 45, 50)})
-    source = Tasks(env=ZORK, episodes=5, agent_kwargs={})
-    changes = {"agent_kwargs": {"simulations": 1}, "trained_on": source}
-    plain = [
-        replace(cell, id=f"{cell.id} plain", spec=cell.spec.model_copy(update=changes))
-        for cell in play("unizero", FRONTIER, {ZORK: (35, 45, 50)})
-    ]
-    board = report.build([*searched, *plain, *play("priorzero", FRONTIER, {ZORK: (1, 2, 3)})], "s")
-    assert [mean.kind for mean in board.mean_comparisons] == ["prior", "player"]
 
 
 def test_published_scores_have_their_budgets_and_handicaps(play):
     cells = play("priorzero", FRONTIER, everywhere((290, 310, 300)), fixed_seed=True)
     board = report.build(cells, "games")
-    table = game_tables.game_sections(board)[0].table
+    table = game_tables.published_section(board).table
     rows = {row[0].text: shown(table, index) for index, row in enumerate(table.rows)}
     assert rows["This table: frontier with prior"]["Detective"] == "300.0"
     assert {row["Turns"] for row in rows.values()} == {"100"}
@@ -255,7 +218,7 @@ def test_a_row_with_pending_seeds_has_no_rank_and_is_not_compared(play):
         ("frontier", 1),
     ]
     assert shown(headline(board), 0)["Detective"] == "(360.0)"
-    assert board.comparisons == board.mean_comparisons == ()
+    assert board.comparisons == ()
 
 
 def test_a_cells_title_tells_presets_and_priors_apart():

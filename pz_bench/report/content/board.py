@@ -489,9 +489,8 @@ class Leaderboard:
     ``unselected`` are the matrix's environments in which no run has chosen a cell; they are in
     no mean.
 
-    ``in_points`` marks a table of games. Only such a table has ``held_out_curves``,
-    ``published_methods`` and ``mean_comparisons``. These compare two rows' means over the games
-    that ``comparisons`` has for them, and their p-values are not corrected.
+    ``in_points`` marks a table of games. Only such a table has ``held_out_curves`` and
+    ``published_methods``.
 
     ``against_random`` compares competing rows with random play, corrected within each environment.
     ``warnings`` are those of the cells, and say where a row played differently from its starting
@@ -527,7 +526,6 @@ class Leaderboard:
     in_points: bool = False
     held_out_curves: tuple[HeldOutCurve, ...] = ()
     published_methods: tuple[PublishedMethod, ...] = ()
-    mean_comparisons: tuple[Comparison, ...] = ()
     against_random: tuple[Comparison, ...] = ()
     warnings: tuple[Remark, ...] = ()
     same_weights: tuple[SameWeights, ...] = ()

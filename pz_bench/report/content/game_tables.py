@@ -1,4 +1,4 @@
-"""The tables and notes that only a table of games has: differences and published scores."""
+"""The tables and notes that only a table of games has: published scores."""
 
 from __future__ import annotations
 
@@ -8,19 +8,10 @@ from pz_bench.report.content.board import Environment, Leaderboard, PublishedMet
 from pz_bench.report.content.cells import points_text
 from pz_bench.report.content.headline import Section
 from pz_bench.report.content.means import finished
-from pz_bench.scores import Comparison
-from pz_bench.texttable import ABSENT, Cell, Header, Table, label, number, p_value
+from pz_bench.texttable import ABSENT, Cell, Header, Table, label, number
 
 _MISSING = Cell(ABSENT, kind="missing")
 _UNKNOWN = "?"
-_KINDS = ("prior", "preset", "network", "player")
-
-_DIFFERENCES_NOTE = (
-    "Game points with the 95 % interval over training seeds; the mean is in percentage points of "
-    "each game's maximum. Bold: p < 0.05 with three or more seeds, for single games after Holm's "
-    "correction. No interval: "
-    "one seed, or all seeds had the same result."
-)
 _PUBLISHED_NOTE = (
     "Game points, in many papers the mean of the last 100 training episodes. Conditions differ, so "
     "nothing here is ranked. Handicaps: lists of valid commands; look and inventory in the state; "
@@ -30,12 +21,9 @@ _PUBLISHED_NOTE = (
 )
 
 
-def game_sections(board: Leaderboard) -> list[Section]:
-    """Return the published scores and the differences; they have no line but for games."""
-    return [
-        Section("published-scores", "Published scores", _main_methods(board), _PUBLISHED_NOTE),
-        Section("differences", "What changes the score", _differences(board), _DIFFERENCES_NOTE),
-    ]
+def published_section(board: Leaderboard) -> Section:
+    """Return the published scores; they have no line but for games."""
+    return Section("published-scores", "Published scores", _main_methods(board), _PUBLISHED_NOTE)
 
 
 def points_notes(board: Leaderboard) -> Iterator[str]:
@@ -50,49 +38,6 @@ def points_notes(board: Leaderboard) -> Iterator[str]:
     )
     if any(row.walkthrough_lists for row in board.rows):
         yield "The lists of commands draw on each game's walkthrough."
-
-
-def _by_game(board: Leaderboard, pair: Comparison) -> dict[str, Comparison]:
-    """Return the comparisons of the same two rows, by game."""
-    same = (c for c in board.comparisons if (c.row, c.against) == (pair.row, pair.against))
-    return {comparison.environment: comparison for comparison in same}
-
-
-def _differences(board: Leaderboard) -> Table:
-    """Return a line for each pair of rows that differ in prior, preset, network or play."""
-    means = {(mean.row, mean.against): mean for mean in board.mean_comparisons}
-    pairs = {(c.row, c.against): c for c in board.comparisons if c.kind in _KINDS}
-    lines = []
-    for (row, against), pair in pairs.items():
-        games = _by_game(board, pair)
-        # A mean over fewer games would not be comparable with the other lines.
-        is_whole = games.keys() >= set(board.shared or (game.name for game in board.environments))
-        lines.append(
-            (
-                label(f"{row} − {against}"),
-                _difference_cell(means.get((row, against)) if is_whole else None, 100.0),
-                *(
-                    _difference_cell(games.get(game.name), game.max_points or 100.0)
-                    for game in board.environments
-                ),
-            )
-        )
-    heads = ("Difference", "Mean, % of max", *(game.heading for game in board.environments))
-    return Table(tuple(map(Header, heads)), tuple(lines))
-
-
-def _difference_cell(comparison: Comparison | None, most: float) -> Cell:
-    if comparison is None:
-        return _MISSING
-    difference = comparison.difference
-    text = points_text(most * difference, sign=True)
-    if comparison.low is not None and comparison.high is not None:
-        low, high = (points_text(most * e, sign=True) for e in (comparison.low, comparison.high))
-        text += f" [{low}, {high}]"
-    if not comparison.is_tested:
-        return Cell(f"({text})", difference, "One seed: no interval", "unranked")
-    title = f"p {p_value(comparison.p)}; corrected {p_value(comparison.p_holm)}"
-    return Cell(text, difference, title, "value", comparison.is_clear)
 
 
 def _main_methods(board: Leaderboard) -> Table:

@@ -62,7 +62,7 @@ def compare_with_baselines(
             if starts_from(spec, other) and _differences(row, against, lines, column):
                 continue
             if kind := _kind(row, spec, against, other):
-                by_kind[kind] += compare_in_column(kind, row, against, lines, column)
+                by_kind[kind] += _compare_in_column(kind, row, against, lines, column)
     return [comparison for alike in by_kind.values() for comparison in scores.correct(alike)]
 
 
@@ -118,7 +118,7 @@ def compare_with_random(
                 [
                     comparison
                     for row in [row for row in competing if row.learns] or competing
-                    for comparison in compare_in_column("random", row, floor, lines, column)
+                    for comparison in _compare_in_column("random", row, floor, lines, column)
                 ]
             )
 
@@ -142,7 +142,7 @@ def _kind(row: Row, spec: CellSpec, against: Row, other: CellSpec) -> Comparison
     return "controls" if row.learns and against.control and has_same_start else None
 
 
-def compare_in_column(
+def _compare_in_column(
     kind: ComparisonKind, row: Row, against: Row, lines: Mapping[str, Line], column: Environment
 ) -> list[Comparison]:
     """Return the comparison, or none if the two played no instance in common."""

@@ -19,7 +19,11 @@ from pz_bench.report.content.cells import (
     unit_name,
     write_share,
 )
-from pz_bench.report.content.game_tables import game_sections, other_methods_table, sources_table
+from pz_bench.report.content.game_tables import (
+    other_methods_table,
+    published_section,
+    sources_table,
+)
 from pz_bench.report.content.headline import (
     Section,
     headline,
@@ -253,7 +257,7 @@ def _iqm(aggregate: Aggregate) -> Cell:
 
 def paper_sections(board: Leaderboard) -> list[Section]:
     """Return the tables that the LaTeX file has after the scores, if they have any line."""
-    candidates = (replication_section(board), *game_sections(board))
+    candidates = (replication_section(board), published_section(board))
     return [section for section in candidates if section.table.rows]
 
 
@@ -263,7 +267,7 @@ def short_sections(board: Leaderboard) -> list[Section]:
     candidates = (
         Section("other", "Other scores", _other_scores(board)),
         replication_section(replace(board, replications=final)),
-        game_sections(board)[0],
+        published_section(board),
         Section("samples", "Mathematics by samples", samples(board)),
     )
     return [section for section in candidates if section.table.rows]
