@@ -1,14 +1,32 @@
-"""Reads numbers and flags that reach a constructor as texts, as from a quoted value in a file."""
+"""Checks a game's arguments, and reads numbers and flags that reach it as texts."""
 
 from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from inspect import Parameter
 from typing import Any
 
+from pz_envs.errors import ConfigError, did_you_mean
+
 _FLAGS = {"true": True, "false": False}
+
+
+def check_choice(name: str, value: object, choices: Iterable[str]) -> None:
+    """Raise ConfigError, with the nearest choice, unless an argument is one of ``choices``."""
+    allowed = tuple(choices)
+    if value not in allowed:
+        near = did_you_mean(str(value), allowed)
+        raise ConfigError(f"{name}={value!r}: allowed are {', '.join(allowed)}.{near}")
+
+
+def read_pair(name: str, value: int | Sequence[int]) -> tuple[int, int]:
+    """Return one number, or the lowest and the highest, as two."""
+    pair = (value, value) if isinstance(value, int) else tuple(value)
+    if len(pair) != 2 or not all(isinstance(end, int) for end in pair):
+        raise ConfigError(f"{name}={value!r}: needed is one number, or lowest and highest")
+    return pair[0], pair[1]
 
 
 def read_texts(kwargs: Mapping[str, Any], parameters: Mapping[str, Parameter]) -> dict[str, Any]:

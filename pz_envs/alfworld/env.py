@@ -15,6 +15,7 @@ from typing import Any, ClassVar, Literal, get_args
 
 import numpy as np
 
+from pz_envs._arguments import check_choice
 from pz_envs.alfworld.games import (
     GENERATED,
     Game,
@@ -88,10 +89,8 @@ class ALFWorldEnv(TextEnv):
         render_mode: str | None = None,
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
-        if engine not in get_args(EngineName):
-            raise ConfigError(f"engine={engine!r}: allowed are {', '.join(get_args(EngineName))}")
-        if goals not in ("template", "human"):
-            raise ConfigError(f"goals={goals!r}: allowed are template, human")
+        check_choice("engine", engine, get_args(EngineName))
+        check_choice("goals", goals, ("template", "human"))
         if goals == "human":
             check_not_generated(split, source)
         self._split, self._source = split, source

@@ -26,13 +26,14 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 
 from pz_envs import datasets
+from pz_envs._arguments import check_choice
 from pz_envs._caching import build_once, locked_cache
 from pz_envs._formats import CACHE_FORMAT, FORMAT_KEY, NewerFormatError, check_format
 from pz_envs.alfworld.editions import RELEASED_GAMES
 from pz_envs.alfworld.household import TASK_TYPES, generate
 from pz_envs.alfworld.native import Record, World, task_line
 from pz_envs.alfworld.parsing import NotCoveredError
-from pz_envs.errors import ConfigError, DataError, did_you_mean
+from pz_envs.errors import DataError, did_you_mean
 from pz_envs.families import TaskHashes
 from pz_envs.files import write_atomic
 
@@ -126,11 +127,7 @@ def load_games(split: Split, source: str | None = None) -> Games:
         ConfigError: no such split.
         DataError: the source is missing or broken, or holds no game of the split.
     """
-    if split not in get_args(Split):
-        raise ConfigError(
-            f"split={split!r}: allowed are {', '.join(get_args(Split))}."
-            f"{did_you_mean(str(split), get_args(Split))}"
-        )
+    check_choice("split", split, get_args(Split))
     if source == GENERATED:
         return _generated(split)
     path = published(split) if source is None else Path(source).expanduser()
@@ -234,11 +231,7 @@ def choose(games: Sequence[Game], task_types: Sequence[str] | str | None) -> tup
         return tuple(games)
     names = (task_types,) if isinstance(task_types, str) else tuple(task_types)
     for name in names:
-        if name not in TASK_TYPES:
-            raise ConfigError(
-                f"task_types has {name!r}.{did_you_mean(name, TASK_TYPES)} "
-                f"Allowed: {', '.join(TASK_TYPES)}"
-            )
+        check_choice("task_types", name, TASK_TYPES)
     chosen = tuple(game for game in games if game.task_type in names)
     if not chosen:
         raise DataError(f"there are no ALFWorld games of task_types={names!r} in this split")

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import numpy as np
 
+from pz_envs._arguments import check_choice
 from pz_envs.alfworld.native import Household, Record, World
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.seeding import generator
@@ -133,8 +134,7 @@ def generate(task_type: str, split: str, number: int) -> Record:
     Raises:
         ConfigError: no such task type.
     """
-    if task_type not in TASK_TYPES:
-        raise ConfigError(f"task_type={task_type!r}: allowed are {', '.join(TASK_TYPES)}")
+    check_choice("task_type", task_type, TASK_TYPES)
     rng = generator("alfworld household", split, task_type, number)
     kind, target, furniture = _task(rng, task_type)
     places = _numbered(name for name in furniture for _ in range(furniture[name]))

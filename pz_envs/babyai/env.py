@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, ClassVar, Literal
 
+from pz_envs._arguments import check_choice
 from pz_envs.babyai.expert import plan_commands
 from pz_envs.babyai.levels import (
     LEVELS,
@@ -21,7 +22,7 @@ from pz_envs.babyai.levels import (
     start_level,
 )
 from pz_envs.babyai.scene import Actions, Scene, describe, list_commands
-from pz_envs.errors import ConfigError, did_you_mean
+from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 
@@ -59,9 +60,7 @@ class BabyAIEnv(TextEnv):
         render_mode: str | None = None,
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
-        if split not in _SPLITS:
-            near = did_you_mean(str(split), _SPLITS)
-            raise ConfigError(f"No split {split!r}.{near} Allowed: {', '.join(_SPLITS)}")
+        check_choice("split", split, _SPLITS)
         self._levels = _check_levels(levels)
         load_minigrid()
         self._split = split
@@ -172,7 +171,5 @@ def _check_levels(levels: str | Sequence[str] | None) -> tuple[str, ...]:
         return LEVELS
     names = tuple(levels) if isinstance(levels, list | tuple) else (levels,)
     for name in names or (levels,):
-        if name not in LEVELS:
-            near = did_you_mean(str(name), LEVELS)
-            raise ConfigError(f"No BabyAI level {name!r}.{near} Allowed: {', '.join(LEVELS)}")
+        check_choice("levels", name, LEVELS)
     return tuple(dict.fromkeys(map(str, names)))

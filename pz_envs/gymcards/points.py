@@ -23,9 +23,10 @@ from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any, Literal
 
+from pz_envs._arguments import check_choice
 from pz_envs.countdown.expression import ExpressionError, evaluate
 from pz_envs.countdown.puzzles import solve
-from pz_envs.errors import ConfigError, EnvError, did_you_mean
+from pz_envs.errors import EnvError
 from pz_envs.gymcards.cards import Card, GymCardsEnv, deal_ezpoints, draw, shown
 from pz_envs.seeding import generator
 from pz_envs.textenv import Outcome, ReplyFormat
@@ -87,10 +88,8 @@ class PointsEnv(GymCardsEnv):
             reply_format=reply_format,
             render_mode=render_mode,
         )
-        for name, value, allowed in (("game", game, tuple(_GAMES)), ("deal", deal, _DEALS)):
-            if value not in allowed:
-                near = did_you_mean(value, allowed)
-                raise ConfigError(f"No {name} {value!r}.{near} Allowed: {', '.join(allowed)}")
+        check_choice("game", game, _GAMES)
+        check_choice("deal", deal, _DEALS)
         self._game = _GAMES[game]
         self._label = game
         self._deal = deal

@@ -17,7 +17,8 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from pz_envs.errors import ConfigError, InfraError
+from pz_envs._arguments import check_choice
+from pz_envs.errors import InfraError
 from pz_envs.jericho._shared_lists import find_or_search
 from pz_envs.jericho._stories import find_story_and_engine
 from pz_envs.jericho._verbatim import VerbatimEngine
@@ -183,11 +184,9 @@ class JerichoEnv(InterpreterEnv):
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
-        modes = ("fast", "exact", "quick", "survey", "wide")
-        if admissible_mode not in modes:
-            raise ConfigError(
-                f"admissible_mode is {admissible_mode!r}; allowed: {', '.join(modes)}"
-            )
+        check_choice(
+            "admissible_mode", admissible_mode, ("fast", "exact", "quick", "survey", "wide")
+        )
         self.game = find_game(game)
         path, md5 = find_story_and_engine(self.game, story, release)
         super().__init__(

@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Literal
 
-from pz_envs.errors import ConfigError
+from pz_envs._arguments import check_choice
 from pz_envs.textenv import Outcome, TextEnv, task_index
 
 _NAMES = ("iron", "brass", "tin", "gold", "zinc", "lead", "bone", "glass", "jade")
@@ -31,8 +31,7 @@ class LockEnv(TextEnv):
 
     def __init__(self, *, split: Literal["train", "test"] = "train", **options: Any) -> None:
         super().__init__(**options)
-        if split not in ("train", "test"):
-            raise ConfigError(f"split={split!r}: allowed are train and test")
+        check_choice("split", split, ("train", "test"))
         pairs = enumerate(itertools.permutations(_NAMES, 2))
         names = [pair for number, pair in pairs if (number % 5 == 0) == (split == "test")]
         self._tasks = list(itertools.product(names, itertools.product(_DIGITS, repeat=2)))

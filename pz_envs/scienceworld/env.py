@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
+from pz_envs._arguments import check_choice
 from pz_envs.errors import ConfigError
 from pz_envs.scienceworld.engine import Answer, Simulator, gold_actions
 from pz_envs.scienceworld.experiment_list import list_experiment_commands
@@ -100,14 +101,9 @@ class ScienceWorldEnv(TextEnv):
                 f"heap_mb={heap_mb}, timeout_s={timeout_s}: allowed are 64 MiB and more, and "
                 "timeouts above 0"
             )
-        if admissible_mode not in ("all", "short", "experiments"):
-            raise ConfigError(
-                f"admissible_mode={admissible_mode!r}: allowed are all, short, experiments"
-            )
-        if draw not in ("variation", "task"):
-            raise ConfigError(f"draw={draw!r}: allowed are variation, task")
-        if scoring not in ("final", "best"):
-            raise ConfigError(f"scoring={scoring!r}: allowed are final, best")
+        check_choice("admissible_mode", admissible_mode, ("all", "short", "experiments"))
+        check_choice("draw", draw, ("variation", "task"))
+        check_choice("scoring", scoring, ("final", "best"))
         self._keeps_best = scoring == "best"
         self._episodes = episodes(task, split_in(partition, split))
         indices: dict[Task, list[int]] = {}

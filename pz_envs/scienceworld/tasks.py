@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple, get_args
 
+from pz_envs._arguments import check_choice
 from pz_envs.errors import ConfigError, did_you_mean
 
 Split = Literal["train", "dev", "test", "all", "fork_train", "fork_test"]
@@ -118,8 +119,7 @@ def split_in(partition: str, split: Split) -> Split:
     Raises:
         ConfigError: there is no such partition, or it has no such split.
     """
-    if partition not in ("official", "fork"):
-        raise ConfigError(f"partition={partition!r}: allowed are official, fork")
+    check_choice("partition", partition, ("official", "fork"))
     if partition == "official":
         return split
     if split == "dev":
@@ -134,11 +134,7 @@ def episodes(task: str | None, split: Split) -> list[tuple[Task, int]]:
     Raises:
         ConfigError: no such task or split, or the split leaves the task out.
     """
-    if split not in get_args(Split):
-        raise ConfigError(
-            f"No ScienceWorld split `{split}`.{did_you_mean(split, get_args(Split))} "
-            f"Allowed: {', '.join(get_args(Split))}"
-        )
+    check_choice("split", split, get_args(Split))
     if task is not None and task not in TASKS:
         raise ConfigError(
             f"No ScienceWorld task `{task}`.{did_you_mean(task, TASKS)} "
@@ -167,11 +163,7 @@ def simplification_text(wanted: str | Sequence[str], task: Task) -> str:
     names = list(dict.fromkeys(name.strip() for name in given if name.strip()))
     allowed = ("easy", *SIMPLIFICATIONS)
     for name in names:
-        if name not in allowed:
-            raise ConfigError(
-                f"No simplification `{name}`.{did_you_mean(name, allowed)} "
-                f"Allowed: {', '.join(allowed)}"
-            )
+        check_choice("simplifications", name, allowed)
     if task.electrical and "noElectricalAction" in names:
         raise ConfigError(
             f"`{task.name}` needs electrical actions; leave noElectricalAction out, or say 'easy', "

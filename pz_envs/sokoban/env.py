@@ -16,6 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, ClassVar, Literal, get_args
 
+from pz_envs._arguments import check_choice, read_pair
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 from pz_envs.sokoban.generator import Knobs, generate
@@ -24,7 +25,6 @@ from pz_envs.sokoban.levels import (
     Level,
     Split,
     SplitBy,
-    check_choice,
     draw_rows,
     load_levels,
     parse_level,
@@ -108,7 +108,7 @@ class SokobanEnv(TextEnv):
         check_choice("reward", reward, ("boxes", "gym-sokoban"))
         self._split: Split = split
         self._split_by: SplitBy = split_by or "room"
-        self._knobs = Knobs(_pair("size", size), _pair("boxes", boxes), min_pushes)
+        self._knobs = Knobs(read_pair("size", size), read_pair("boxes", boxes), min_pushes)
         self._levels = None if source == "generated" else load_levels(source, split, difficulty)
         self.task_range = None if self._levels is None else range(len(self._levels))
         self._in_words = view == "text"
@@ -292,10 +292,3 @@ def _write_runs(numbers: Sequence[int]) -> str:
         else:
             runs.append([number, number])
     return ", ".join(str(a) if a == b else f"{a}-{b}" for a, b in runs) or "none"
-
-
-def _pair(name: str, value: int | Sequence[int]) -> tuple[int, int]:
-    pair = (value, value) if isinstance(value, int) else tuple(value)
-    if len(pair) != 2:
-        raise ConfigError(f"{name}={value!r}: needed is one number, or smallest and largest")
-    return pair[0], pair[1]

@@ -26,10 +26,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Literal, get_args
 
+from pz_envs._arguments import check_choice
 from pz_envs._caching import locked_cache
 from pz_envs._records.text import decode_text
 from pz_envs.datasets import find_file
-from pz_envs.errors import ConfigError, DataError, did_you_mean
+from pz_envs.errors import DataError
 from pz_envs.seeding import derive_seed
 
 Split = Literal["train", "valid", "test"]
@@ -201,18 +202,6 @@ def _split_at(key: int) -> Split:
 def named_by_hash(level: Level) -> Level:
     """Return the level with a name that its symbols decide."""
     return replace(level, name=f"own-{derive_seed('sokoban-level', *level.rows) % 16**10:010x}")
-
-
-def check_choice(name: str, value: str, allowed: tuple[str, ...]) -> None:
-    """Refuse a value that is not allowed.
-
-    Raises:
-        ConfigError: the message names what is allowed, and the nearest of that.
-    """
-    if value not in allowed:
-        raise ConfigError(
-            f"No {name} {value!r}.{did_you_mean(value, allowed)} Allowed: {', '.join(allowed)}"
-        )
 
 
 def _canonical(rows: Sequence[str]) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
+from pz_envs._arguments import read_pair
 from pz_envs.errors import ConfigError
 from pz_envs.jericho.engine import Report
 from pz_envs.jericho.env import InterpreterEnv
@@ -101,8 +102,8 @@ class TextWorldEnv(InterpreterEnv):
         render_mode: str | None = None,
     ) -> None:
         textworld_version()
-        levels = None if level is None else _pair("level", level)
-        ingredients = _pair("recipe", recipe)
+        levels = None if level is None else read_pair("level", level)
+        ingredients = read_pair("recipe", recipe)
         self._set = Options(challenge, split, levels, ingredients, rooms, tuple(skills), route)
         if not 1 <= games <= _MOST_GAMES:
             raise ConfigError(f"games={games}: allowed are 1 to {_MOST_GAMES}")
@@ -151,11 +152,3 @@ class TextWorldEnv(InterpreterEnv):
         path = self._path(index)
         self._expert = Report(*self._call("load", str(path), engine[_INDEX.size :])).expert
         self._index = index
-
-
-def _pair(name: str, value: int | Sequence[int]) -> tuple[int, int]:
-    """Return one number, or lowest and highest, as two."""
-    both = (value, value) if isinstance(value, int) else tuple(value)
-    if len(both) != 2 or not all(isinstance(one, int) for one in both):
-        raise ConfigError(f"{name}={value!r}: needed is one number, or lowest and highest")
-    return both[0], both[1]

@@ -19,19 +19,19 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from pz_envs._arguments import check_choice
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import (
     ConfigError,
     DataError,
     EnvError,
     InfraError,
-    did_you_mean,
     install_command,
 )
 from pz_envs.files import locked, write_atomic
@@ -81,10 +81,10 @@ class Options:
     route: bool
 
     def __post_init__(self) -> None:
-        _check("challenge", self.challenge, get_args(Challenge))
-        _check("split", self.split, get_args(Split))
+        check_choice("challenge", self.challenge, get_args(Challenge))
+        check_choice("split", self.split, get_args(Split))
         for skill in self.skills:
-            _check("skills", skill, SKILLS)
+            check_choice("skills", skill, SKILLS)
         if not 1 <= self.recipe[0] <= self.recipe[1] <= 5:
             raise ConfigError(f"recipe={self.recipe}: needed is 1 <= fewest <= most <= 5")
         if self.rooms not in _ROOMS:
@@ -388,10 +388,3 @@ def _coin_rooms(level: int) -> int:
 
 def _in_turn(bounds: tuple[int, int], index: int) -> int:
     return bounds[0] + index % (bounds[1] - bounds[0] + 1)
-
-
-def _check(name: str, value: str, allowed: Sequence[str]) -> None:
-    if value not in allowed:
-        raise ConfigError(
-            f"{name}={value!r}.{did_you_mean(str(value), allowed)} Allowed: {', '.join(allowed)}"
-        )

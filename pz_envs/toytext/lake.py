@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Literal
 from gymnasium.envs.toy_text import frozen_lake
 
 from pz_envs._actions import TOY_TEXT_ACTIONS
+from pz_envs._arguments import check_choice
 from pz_envs._rendering import PLAYER, without_colour
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed, generator
@@ -62,8 +63,7 @@ class FrozenLakeEnv(TextEnv):
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         if not isinstance(size, int) or not 3 <= size <= 16:
             raise ConfigError(f"size={size!r}: allowed are 3 to 16")
-        if split not in _SPLITS:
-            raise ConfigError(f"split={split!r}: allowed are train, dev, test")
+        check_choice("split", split, ("train", "dev", "test"))
         self._size, self._slippery = size, slippery
         self._split = "dev" if use_dev and split == "test" else split
         if slippery:

@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, ClassVar, Literal
 
-from pz_envs.errors import ConfigError, EnvError, did_you_mean
+from pz_envs._arguments import check_choice
+from pz_envs.errors import ConfigError, EnvError
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 from pz_envs.twx.engine import PROBLEMS, Session, Task, gold_path
 
@@ -67,11 +68,8 @@ class ExpressEnv(TextEnv):
         render_mode: str | None = None,
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
-        if game not in _GAMES:
-            hint = did_you_mean(str(game), _GAMES)
-            raise ConfigError(f"game={game!r}:{hint} Allowed: {', '.join(_GAMES)}")
-        if split not in _FIRST_SEEDS:
-            raise ConfigError(f"split={split!r}: allowed are {', '.join(_FIRST_SEEDS)}")
+        check_choice("game", game, _GAMES)
+        check_choice("split", split, _FIRST_SEEDS)
         split = "dev" if use_dev and split == "test" else split
         if games is None:
             in_training = PROBLEMS if game in ("arithmetic", "sorting") else _FOLD_GAMES

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Literal
 
+from pz_envs._arguments import check_choice
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
@@ -73,12 +74,10 @@ class VaultEnv(TextEnv):
         render_mode: str | None = None,
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
-        if split not in ("train", "test", "practice"):
-            raise ConfigError(f"split={split!r}: allowed are train, test and practice")
+        check_choice("split", split, ("train", "test", "practice"))
         if not isinstance(keys, int) or not 2 <= keys <= len(KEYS):
             raise ConfigError(f"keys={keys!r}: allowed are 2 to {len(KEYS)}")
-        if feedback not in tuple(_FEEDBACK):
-            raise ConfigError(f"feedback={feedback!r}: allowed are {', '.join(_FEEDBACK)}")
+        check_choice("feedback", feedback, _FEEDBACK)
         if not isinstance(table, int) or table < 0:
             raise ConfigError(f"table={table!r}: allowed is a whole number from 0")
         self._tasks = _list_tasks(split)

@@ -12,10 +12,11 @@ import json
 import random
 import re
 from collections.abc import Mapping
-from typing import Any, ClassVar, Literal, NamedTuple, cast
+from typing import Any, ClassVar, Literal, NamedTuple, cast, get_args
 
 import numpy as np
 
+from pz_envs._arguments import check_choice
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.migrate import is_same_shop_task
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
@@ -24,7 +25,6 @@ from pz_envs.webshop.goals import (
     GoalKind,
     Goals,
     Split,
-    check_choice,
     draw_like_original,
 )
 from pz_envs.webshop.session import ObservationMode, Session
@@ -122,8 +122,8 @@ class WebShopEnv(TextEnv):
         render_mode: str | None = None,
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
-        check_choice("observation_mode", observation_mode, ObservationMode)
-        check_choice("draw", draw, Draw)
+        check_choice("observation_mode", observation_mode, get_args(ObservationMode))
+        check_choice("draw", draw, get_args(Draw))
         for name, value in (("num_prev_obs", num_prev_obs), ("num_prev_actions", num_prev_actions)):
             if not 0 <= value <= _MAX_HISTORY:
                 raise ConfigError(f"{name}={value}: allowed are 0 to {_MAX_HISTORY}")

@@ -31,7 +31,8 @@ from typing import Any, Literal, get_args
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_envs.errors import ConfigError, did_you_mean
+from pz_envs._arguments import check_choice
+from pz_envs.errors import ConfigError
 from pz_envs.webshop.layout import Folder, FolderWriter, create_folder
 from pz_envs.webshop.products import Product
 
@@ -251,18 +252,6 @@ def price_bound(price: float, rng: random.Random) -> float:
     return max(rng.sample(candidates, 2)) if len(candidates) > 1 else NO_BOUND
 
 
-def check_choice(name: str, value: str, choices: Any) -> None:
-    """Refuse a value that is not among a ``Literal``'s.
-
-    Raises:
-        ConfigError: the message names the argument, what is allowed, and the nearest of that.
-    """
-    allowed = get_args(choices)
-    if value not in allowed:
-        near = did_you_mean(str(value), allowed)
-        raise ConfigError(f"{name}={value!r}: allowed are {', '.join(allowed)}.{near}")
-
-
 def split_range(split: Split, count: int) -> range:
     """Return the goal indices of a split that is a range, over ``count`` goals.
 
@@ -273,7 +262,7 @@ def split_range(split: Split, count: int) -> range:
     Raises:
         ConfigError: no such split, or no goals in it.
     """
-    check_choice("split", split, Split)
+    check_choice("split", split, get_args(Split))
     test, dev = _OFFICIAL_TEST, _OFFICIAL_EVAL
     if count < _FEWEST_FOR_OFFICIAL:
         test, dev = -(-count // 10), -(-count // 5)

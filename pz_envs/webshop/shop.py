@@ -18,14 +18,16 @@ import zlib
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
+from typing import get_args
 
 import numpy as np
 from numpy.typing import NDArray
 
+from pz_envs._arguments import check_choice
 from pz_envs._caching import build_once
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import DataError
-from pz_envs.webshop.goals import GoalFacts, GoalKind, Goals, check_choice, write_goals
+from pz_envs.webshop.goals import GoalFacts, GoalKind, Goals, write_goals
 from pz_envs.webshop.layout import Folder, create_folder, is_folder, open_folder
 from pz_envs.webshop.products import Product, pack_product, unpack_product
 from pz_envs.webshop.search import IndexBuilder, SearchIndex
@@ -184,7 +186,7 @@ class Shop:
         return self._cached_search(query)
 
     def _open_goals(self, kind: GoalKind, price_seed: int) -> Goals:
-        check_choice("goals", kind, GoalKind)
+        check_choice("goals", kind, get_args(GoalKind))
         path = shop_cache() / "goals" / f"{self.fingerprint}-{kind}-{price_seed}"
         build_once(path, is_folder, functools.partial(write_goals, self._folder, kind, price_seed))
         folder = open_folder(path, deletion_advice(path))

@@ -132,7 +132,7 @@ def test_task_names_make_distinct_ids() -> None:
     ("arguments", "says"),
     [
         ({"task": "boyl"}, "Did you mean `boil`"),
-        ({"split": "valid"}, "Allowed: train"),
+        ({"split": "valid"}, "allowed are train"),
         ({"task": "freeze", "split": "fork_train"}, "does not play `freeze`"),
         ({"simplifications": "esay"}, "Did you mean `easy`"),
         ({"task": "power-component", "simplifications": ["noElectricalAction"]}, "electrical"),

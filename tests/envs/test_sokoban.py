@@ -382,11 +382,14 @@ def test_splits_are_disjoint_whatever_way_a_level_is_turned(by, find_split) -> N
         ({"reward": "sparse"}, "boxes, gym-sokoban"),
         ({"size": 4}, "5 <= smallest"),
         ({"size": (8, 7)}, "5 <= smallest"),
-        ({"size": (5, 6, 7)}, "smallest and largest"),
+        ({"size": (5, 6, 7)}, "lowest and highest"),
         ({"boxes": 0}, "1 <= fewest"),
         ({"min_pushes": 0}, "min_pushes=0"),
-        ({"source": "boxoban", "difficulty": "easy"}, "No difficulty 'easy'"),
-        ({"source": "boxoban", "difficulty": "medium", "split": "test"}, "Allowed: train, valid"),
+        ({"source": "boxoban", "difficulty": "easy"}, "difficulty='easy'"),
+        (
+            {"source": "boxoban", "difficulty": "medium", "split": "test"},
+            "allowed are train, valid",
+        ),
     ],
 )
 def test_a_wrong_argument_is_named(kwargs: dict[str, object], named: str) -> None:

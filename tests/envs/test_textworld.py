@@ -357,7 +357,7 @@ def test_a_cache_named_by_a_relative_path_is_found_by_the_engine(
     ("kwargs", "named"),
     [
         ({"challenge": "cook"}, "Did you mean `cooking`"),
-        ({"split": "eval"}, "Allowed: train, valid, test"),
+        ({"split": "eval"}, "allowed are train, valid, test"),
         ({"games": 0}, "1 to 1000000"),
         ({"challenge": "treasure", "level": 31}, "highest <= 30"),
         ({"challenge": "treasure", "level": (5, 4)}, "lowest <= highest"),
