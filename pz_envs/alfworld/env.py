@@ -110,10 +110,6 @@ class ALFWorldEnv(TextEnv):
         self._followed: int | None = 0
         self._extra: dict[str, Any] = {}
 
-    def __len__(self) -> int:
-        """Return how many games there are to choose from."""
-        return len(self._chosen)
-
     def expert_action(self) -> str | None:
         """Return the next command of the game's walkthrough, off it that of a plan from here.
 

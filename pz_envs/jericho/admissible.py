@@ -198,12 +198,6 @@ class AdmissibleCommands:
         known = {idle, *(outcome.effect for outcome in outcomes)}
         return tuple(command for effect, command in by_effect.items() if effect not in known)
 
-    def names(self) -> tuple[str, ...]:
-        """Return the names of the things in reach, ``all`` last, as the search uses them."""
-        with self._probe.remembered():
-            in_reach, _ = self._things(self._surroundings(), time.monotonic() + self._timeout)
-        return (*in_reach, ALL)
-
     def state_key(self) -> bytes:
         """Return a hash of all that a list of the mode ``fast`` depends on."""
         state = self._probe.memory() + self._probe.call_stack()

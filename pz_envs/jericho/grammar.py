@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from pz_envs.jericho.commands import was_refused
+from pz_envs.jericho.objects import read_word
 
 _ALPHABETS = ("abcdefghijklmnopqrstuvwxyz", "ABCDEFGHIJKLMNOPQRSTUVWXYZ")
 _PUNCTUATION = " ^0123456789.,!?_#'\"/\\-:()"
@@ -376,11 +377,11 @@ def _read(story: bytes) -> _Grammar:
     unknown = _Grammar({}, {}, 0)
     if len(story) < 64:
         return unknown
-    table = _word(story, 0x0E)
-    first = _word(story, table)
+    table = read_word(story, 0x0E)
+    first = read_word(story, table)
     if not table < first < len(story) or (first - table) % 2:
         return unknown
-    starts = [_word(story, table + 2 * index) for index in range((first - table) // 2)]
+    starts = [read_word(story, table + 2 * index) for index in range((first - table) // 2)]
     spans = list(itertools.pairwise(starts))
     if any(end <= start for start, end in spans):
         return unknown
@@ -444,11 +445,11 @@ def _inform1_line(story: bytes, at: int) -> tuple[_Line, int] | None:
 
 
 def _inform2_line(story: bytes, at: int) -> tuple[_Line, int] | None:
-    action = _word(story, at)
+    action = read_word(story, at)
     at += 2
     tokens: list[_Token] = []
     while story[at] != 15:
-        kind, data = story[at], _word(story, at + 1)
+        kind, data = story[at], read_word(story, at + 1)
         at += 3
         if at + 3 > len(story) or not 1 <= kind & 15 <= 6:
             return None
@@ -487,8 +488,8 @@ def _with_dictionary(
 
 def _entries(story: bytes) -> range:
     """Return the addresses of the dictionary's words."""
-    start = _word(story, 8)
-    length, count = story[start + 1 + story[start]], _word(story, start + 2 + story[start])
+    start = read_word(story, 8)
+    length, count = story[start + 1 + story[start]], read_word(story, start + 2 + story[start])
     first = start + 4 + story[start]
     return range(first, first + count * length, length)
 
@@ -497,7 +498,7 @@ def _decode(story: bytes, address: int, words: int) -> str:
     """Return a dictionary word (letters and punctuation of the standard alphabets)."""
     codes = []
     for index in range(words):
-        word = _word(story, address + 2 * index)
+        word = read_word(story, address + 2 * index)
         codes += [word >> 10 & 31, word >> 5 & 31, word & 31]
     letters: list[str] = []
     shift = 0
@@ -508,7 +509,3 @@ def _decode(story: bytes, address: int, words: int) -> str:
             letters.append(_PUNCTUATION[code - 6] if shift == 2 else _ALPHABETS[shift][code - 6])
             shift = 0
     return "".join(letters)
-
-
-def _word(story: bytes, at: int) -> int:
-    return story[at] << 8 | story[at + 1]

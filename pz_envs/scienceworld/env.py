@@ -128,10 +128,6 @@ class ScienceWorldEnv(TextEnv):
         self._points = self._paid = 0
         self._restarts = 0
 
-    def __len__(self) -> int:
-        """Return how many episodes the split has."""
-        return len(self._episodes)
-
     def task_options(self, seed: int) -> dict[str, int]:
         """Return a seed's index. With ``draw="task"``, successive seeds take the tasks in turn."""
         if self.task_range is not None:

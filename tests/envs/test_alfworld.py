@@ -125,7 +125,7 @@ def test_the_golden_file_shows_all_task_types_both_wordings_and_most_verbs(
 @pytest.mark.data
 def test_every_golden_game_is_won_by_its_walkthrough(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
-    for index in range(len(env)):
+    for index in env.task_range:
         _, info = env.reset(options={"index": index})
         terminated = False
         while not terminated:
@@ -146,7 +146,7 @@ def test_the_environment_passes_the_conformance_suite(folder: Path) -> None:
 def test_extra_states_task_type_wording_and_engine(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     wordings = set()
-    for index in range(len(env)):
+    for index in env.task_range:
         observation, info = env.reset(options={"index": index})
         extra = info["extra"]
         assert extra["engine"] == "native"
@@ -174,7 +174,7 @@ def test_the_older_wording_is_recognised(golden: dict[str, Any], tmp_path: Path)
 def test_every_game_takes_both_published_wordings_and_lists_its_own(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     seen = set()
-    for index in range(len(env)):
+    for index in env.task_range:
         _, info = env.reset(options={"index": index})
         own = "move" if info["extra"]["wording"] == "move X to Y" else "put"
         while not (command := env.expert_action() or "").startswith(own):
@@ -208,7 +208,7 @@ def test_an_inadmissible_command_is_an_invalid_step_and_changes_nothing(folder: 
 @pytest.mark.data
 def test_off_the_walkthrough_the_expert_still_wins(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
-    for index in range(len(env)):
+    for index in env.task_range:
         _, info = env.reset(options={"index": index})
         detour = [c for c in info["admissible_commands"] if c.startswith("go to")][-1]
         for command in (detour, "look"):
@@ -225,7 +225,7 @@ def test_off_the_walkthrough_the_expert_still_wins(folder: Path) -> None:
 def test_a_snapshot_restores_the_household_in_another_environment(folder: Path) -> None:
     env, other = ALFWorldEnv(source=str(folder)), ALFWorldEnv(source=str(folder))
     rng = random.Random(5)
-    for index in range(len(env)):
+    for index in env.task_range:
         _, info = env.reset(options={"index": index})
         for _ in range(6):
             info = env.step(rng.choice(info["admissible_commands"]))[4]
@@ -251,7 +251,7 @@ def test_a_snapshot_of_a_game_that_is_not_here_is_refused(folder: Path, tmp_path
     copy = tmp_path / "one" / "train" / games[0].name / "trial_x" / "game.tw-pddl"
     copy.parent.mkdir(parents=True)
     copy.write_bytes(next(games[0].rglob("*.tw-pddl")).read_bytes())
-    env.reset(options={"index": len(env) - 1})
+    env.reset(options={"index": len(env.task_range) - 1})
     with pytest.raises(DataError, match="No ALFWorld game"):
         ALFWorldEnv(source=str(tmp_path / "one")).restore(env.snapshot())
 
@@ -259,11 +259,11 @@ def test_a_snapshot_of_a_game_that_is_not_here_is_refused(folder: Path, tmp_path
 @pytest.mark.data
 def test_the_seed_or_the_index_picks_the_game(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
-    names = [env.reset(options={"index": index})[1]["task_id"] for index in range(len(env))]
+    names = [env.reset(options={"index": index})[1]["task_id"] for index in env.task_range]
     assert names == sorted(names)
-    assert len(set(names)) == len(env)
+    assert len(set(names)) == len(env.task_range)
     assert {env.reset(seed=seed)[1]["task_id"] for seed in range(80)} == set(names)
-    for index in (len(env), -1, "first"):
+    for index in (len(env.task_range), -1, "first"):
         with pytest.raises(ConfigError, match="allowed are 0 to"):
             env.reset(options={"index": index})
 
@@ -271,7 +271,7 @@ def test_the_seed_or_the_index_picks_the_game(folder: Path) -> None:
 @pytest.mark.data
 def test_task_types_narrow_the_games(folder: Path) -> None:
     chosen = ALFWorldEnv(source=str(folder), task_types="look_at_obj_in_light")
-    assert 0 < len(chosen) < len(ALFWorldEnv(source=str(folder)))
+    assert 0 < len(chosen.task_range) < len(ALFWorldEnv(source=str(folder)).task_range)
     for seed in range(5):
         info = chosen.reset(seed=seed)[1]
         assert info["extra"]["task_type"] == "look_at_obj_in_light"
@@ -322,7 +322,7 @@ def test_what_alfworld_download_left_is_found(
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
     monkeypatch.setenv("ALFWORLD_DATA", str(tmp_path))
     (tmp_path / "json_2.1.1").symlink_to(folder)
-    assert len(ALFWorldEnv(split="train")) == len(ALFWorldEnv(source=str(folder)))
+    assert ALFWorldEnv(split="train").task_range == ALFWorldEnv(source=str(folder)).task_range
 
 
 def test_households_are_generated_only_on_request() -> None:
@@ -350,7 +350,7 @@ def test_unsolvable_games_are_left_out(golden: dict[str, Any], tmp_path: Path) -
         path = tmp_path / "pick_and_place_simple-Mug-None-Desk-1" / str(number) / "game.tw-pddl"
         path.parent.mkdir(parents=True)
         path.write_text(json.dumps(data | {"solvable": number == 0}))
-    assert len(ALFWorldEnv(source=str(tmp_path))) == 1
+    assert len(ALFWorldEnv(source=str(tmp_path)).task_range) == 1
 
 
 @pytest.mark.data
@@ -559,7 +559,7 @@ def _play_walkthroughs(env: ALFWorldEnv, indices: list[int]) -> None:
 def test_published_games_are_all_there_and_twenty_are_won() -> None:
     _published("valid_seen")
     env = ALFWorldEnv(split="valid_seen")
-    assert len(env) == 140
+    assert len(env.task_range) == 140
     _play_walkthroughs(env, list(range(0, 140, 7)))
 
 
@@ -576,7 +576,7 @@ def test_published_games_are_all_there_and_twenty_are_won() -> None:
 def test_published_games_are_won_by_their_walkthroughs(split: Any, games: int, played: int) -> None:
     _published(split)
     env = ALFWorldEnv(split=split)
-    assert len(env) == games
+    assert len(env.task_range) == games
     _play_walkthroughs(env, random.Random(0).sample(range(games), played))
 
 

@@ -159,8 +159,8 @@ def test_a_written_game_is_read_back_as_it_was(tmp_path: Path) -> None:
         record = generate(task_type, "train", number)
         write_game(tmp_path / f"{task_type}-x" / "trial" / "game.tw-pddl", record)
     env = ALFWorldEnv(source=str(tmp_path))
-    assert len(env) == len(TASK_TYPES)
-    for index in range(len(env)):
+    assert len(env.task_range) == len(TASK_TYPES)
+    for index in env.task_range:
         observation, info = env.reset(options={"index": index})
         record = generate(TASK_TYPES[index], "train", index)
         assert observation == Household(_world(record)).begin()

@@ -226,7 +226,7 @@ def test_alfworld_is_played_from_its_archive_split_by_split(archive):
     assert edition_of("pz/ALFWorld-v0") is None
     for split in ("train", "valid_seen", "valid_unseen"):
         env = pz_envs.make_env("pz/ALFWorld-v0", split=split)
-        assert len(env) == 1
+        assert len(env.task_range) == 1
         assert env.reset(seed=0)[1]["extra"]["game"] == f"pick_and_place_simple-Mug/{split}"
 
 

@@ -1,6 +1,7 @@
 import ctypes
 import hashlib
 import logging
+import math
 import multiprocessing
 import os
 import random
@@ -66,7 +67,8 @@ def same(one, two):
 
 def stock_effects(frotz, commands, monkeypatch):
     """Return the effects of what jericho's own search finds with the same names."""
-    names = list(commands.names())
+    with commands._probe.remembered():
+        names = [*commands._things(commands._surroundings(), math.inf)[0], "all"]
     vocabulary = commands._story.vocabulary
     monkeypatch.setattr(frotz, "_score_object_names", lambda found: names)
     monkeypatch.setattr(

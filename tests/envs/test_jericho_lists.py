@@ -1,6 +1,7 @@
 """Moves that no template spells out, the survey mode, and replayed routine calls."""
 
 import hashlib
+import math
 import random
 
 import pytest
@@ -102,7 +103,8 @@ def test_replayed_calls_change_no_reply_and_no_effect(name):
     lister, rng = AdmissibleCommands(frotz, story_md5=md5), random.Random(0)
     probe = Probe(frotz)
     for move in frotz.get_walkthrough()[:8]:
-        names = lister.names()
+        with lister._probe.remembered():
+            names = [*lister._things(lister._surroundings(), math.inf)[0], "all"]
         texts = rng.choices(frotz.act_gen.templates, k=40)
         commands = [move, *(fill_text(text, rng.choices(names, k=2)) for text in texts)] * 2
         with probe.remembered():
