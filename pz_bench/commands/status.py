@@ -16,7 +16,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass
 from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -149,9 +149,7 @@ def _state(runs: Path, cell: store.SuiteCell) -> str:
 
 def as_data(runs: Path, entries: Sequence[Entry]) -> dict[str, Any]:
     """Return the list for JSON: the number of cells by suite and state, and the cells."""
-    names = [field.name for field in fields(CellStatus)]
-    cells = (read_status(runs, entry) for entry in entries)
-    rows = [{name: getattr(cell, name) for name in names} for cell in cells]
+    rows = [asdict(read_status(runs, entry)) for entry in entries]
     return {"suites": _counts(entries), "cells": rows}
 
 

@@ -504,9 +504,8 @@ def _spread(
     Both are None for a suite of one environment.
     """
     runs = {
-        name: np.nanmean(matrix, axis=1)
-        for family in means.matrices(line, environments).values()
-        for name, matrix in family.items()
+        column.name: np.nanmean(scores.matrix(line[column.name], column.metric), axis=1)
+        for column in environments
     }
     if len(runs) < 2:
         return None, None

@@ -71,7 +71,6 @@ class Board:
     """What a view of a run shows."""
 
     jobs: Sequence[Job]
-    began: float = field(default_factory=time.monotonic)
 
     def counts(self) -> Counter[str]:
         """Return how many jobs are in each state."""

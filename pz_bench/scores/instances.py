@@ -8,8 +8,6 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Literal
 
-import numpy as np
-
 from pz_agents.rollout.failures import select_scored
 from pz_bench import stats
 from pz_bench.cell import canonical
@@ -148,14 +146,6 @@ def is_trained_on_one_game(cells: Sequence[CellResult], metric: Metric) -> bool:
     tasks = (episode.task_id for cell in cells for episode in cell.episodes if episode.task_id)
     first = next(tasks, None)
     return first is not None and all(task == first for task in tasks)
-
-
-def independent_values(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
-    """Return ``matrix``; of a row trained on one game, [S, 1] with each seed's mean."""
-    values = matrix(cells, metric)
-    if is_trained_on_one_game(cells, metric):
-        values = np.nanmean(values, axis=1, keepdims=True)
-    return values
 
 
 def rounded(value: float) -> float:

@@ -11,7 +11,6 @@ from pz_bench import stats
 from pz_bench.report.content.board import MEAN, Environment, Line, Macro, Row
 from pz_bench.scores import Comparison, Score, rounded
 from pz_bench.scores.comparisons import compare_pairs, pair_up
-from pz_bench.scores.instances import independent_values
 
 
 def finished(row: Row) -> dict[str, Score]:
@@ -65,15 +64,6 @@ def _add_ends(block: Sequence[tuple[float, Score]]) -> tuple[float, stats.Interv
         return value, None
     low = sum(weight * (score.low or 0.0) for weight, score in block)
     return value, stats.Interval(low, sum(weight * (score.high or 0.0) for weight, score in block))
-
-
-def matrices(line: Line, environments: Sequence[Environment]) -> dict[str, dict[str, stats.Floats]]:
-    """Return family -> environment -> [S, I], one row's numbers as seeds x instances."""
-    families: dict[str, dict[str, stats.Floats]] = {}
-    for column in environments:
-        matrix = independent_values(line[column.name], column.metric)
-        families.setdefault(column.family, {})[column.name] = matrix
-    return families
 
 
 class MeanComparison(NamedTuple):

@@ -196,14 +196,10 @@ def small_sheet(panels: int, title: str) -> tuple[Figure, list[Any]]:
     size = ((width - 0.42) / wide, 0.97 / high)
     grid = [figure.add_axes((*corner, *size)) for corner in corners]
     for axes in grid:
-        skip_axis_labels(axes)
+        # Else matplotlib places the empty labels by measuring every tick.
+        axes.xaxis.set_label_coords(0.5, 0.0)
+        axes.yaxis.set_label_coords(0.0, 0.5)
     return figure, grid
-
-
-def skip_axis_labels(axes: Any) -> None:
-    """Fix the places of empty axis labels, which matplotlib finds by measuring every tick."""
-    axes.xaxis.set_label_coords(0.5, 0.0)
-    axes.yaxis.set_label_coords(0.0, 0.5)
 
 
 def _legend_columns(labels: Sequence[str]) -> int:

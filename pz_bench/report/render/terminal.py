@@ -153,12 +153,8 @@ class _Headline:
 
 def _part(table: Table, columns: Sequence[int]) -> Table:
     """Return rank, name and ``columns`` of the rows that have anything in these."""
-    kept = (0, 1, *columns)
     rows = (row for row in table.rows if any(row[column].text != ABSENT for column in columns))
-    return Table(
-        tuple(table.headers[column] for column in kept),
-        tuple(tuple(row[column] for column in kept) for row in rows),
-    )
+    return Table(table.headers, tuple(rows)).select((0, 1, *columns))
 
 
 def _without_intervals(table: Table) -> Table:
