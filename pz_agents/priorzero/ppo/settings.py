@@ -14,7 +14,6 @@ from pz_agents.learner.workload import Workload
 from pz_agents.methods import list_preset_names
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.ppo.prompts import make_answer_prior
-from pz_agents.priorzero.ppo.trials import RewardSettings
 from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.rollout.programs import single
@@ -23,6 +22,29 @@ from pz_agents.training.settings import (
     algorithm_options,
 )
 from pz_envs.errors import ConfigError
+
+
+class RewardSettings(Settings):
+    """What a sampled reply is paid; 0 switches a term off."""
+
+    score_gain: float = 1.0
+    """Reward for a command that raises the score."""
+
+    valid: float = 0.1
+    """Reward for a listed command, or for another that the game accepts and that has an effect."""
+
+    invalid: float = -0.5
+    """Reward for any other command, and for a reply without one."""
+
+    format: float = 0.1
+    """Reward for a closed thought followed by exactly one answer."""
+
+    search: float = 0.0
+    """Reward for a command, times its probability under the search's policy in that state."""
+
+    task_return: float = 0.0
+    """Reward for a command, times the discounted return of the episode that the model then plays
+    greedily to its end. The return counts in shares of the game's maximum, if that is known."""
 
 
 class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):

@@ -9,13 +9,12 @@ and on nothing else that is tried beside it, wherever that happens.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple
 
 from pz_agents.acting.returns import learned_reward
 from pz_agents.acting.root_prior import PriorInput
-from pz_agents.config import Settings
 from pz_agents.models._choices import Choices
 from pz_agents.models.protocol import (
     Completion,
@@ -23,65 +22,14 @@ from pz_agents.models.protocol import (
     LanguageModel,
     training_sample,
 )
-from pz_agents.priorzero.ppo.prompts import Answer, PromptSettings, make_answer_prior
+from pz_agents.priorzero.ppo.prompts import Answer, make_answer_prior
+from pz_agents.priorzero.ppo.settings import PpoSettings, RewardSettings
 from pz_agents.types import Ids, Step, Trajectory
-from pz_agents.worldmodel.learner import LearnerSettings
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, EnvError, PzError
 from pz_envs.textenv import Info, TextEnv, known_commands
 
 _logger = logging.getLogger(__name__)
-
-
-class TrialSettings(PromptSettings, Protocol):
-    """The settings of ``priorzero-ppo`` that trials read."""
-
-    @property
-    def llm_temperature(self) -> float:
-        """The temperature at which replies are sampled."""
-
-    @property
-    def rewards(self) -> RewardSettings:
-        """The terms of a reply's reward."""
-
-    @property
-    def env_kwargs(self) -> Mapping[str, Any]:
-        """Arguments of the games."""
-
-    @property
-    def learns_from(self) -> str:
-        """Whether a turn earns its `score` or its `reward`."""
-
-    @property
-    def max_turns(self) -> int:
-        """Most turns of an episode."""
-
-    @property
-    def learner(self) -> LearnerSettings:
-        """Has the discount."""
-
-
-class RewardSettings(Settings):
-    """What a sampled reply is paid; 0 switches a term off."""
-
-    score_gain: float = 1.0
-    """Reward for a command that raises the score."""
-
-    valid: float = 0.1
-    """Reward for a listed command, or for another that the game accepts and that has an effect."""
-
-    invalid: float = -0.5
-    """Reward for any other command, and for a reply without one."""
-
-    format: float = 0.1
-    """Reward for a closed thought followed by exactly one answer."""
-
-    search: float = 0.0
-    """Reward for a command, times its probability under the search's policy in that state."""
-
-    task_return: float = 0.0
-    """Reward for a command, times the discounted return of the episode that the model then plays
-    greedily to its end. The return counts in shares of the game's maximum, if that is known."""
 
 
 def reward_terms(answer: Answer, outcome: Outcome, rewards: RewardSettings) -> dict[str, float]:
@@ -147,7 +95,7 @@ class Trials:
         sampled_tokens: of the replies in these tries.
     """
 
-    def __init__(self, settings: TrialSettings, model: LanguageModel) -> None:
+    def __init__(self, settings: PpoSettings, model: LanguageModel) -> None:
         self._settings, self._model = settings, model
         self.prior = make_answer_prior(model, settings)
         self._envs: dict[str, TextEnv] = {}
