@@ -20,7 +20,7 @@ import shutil
 import subprocess
 import threading
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import IO, Any, ClassVar
 
@@ -37,26 +37,6 @@ from pz_envs.errors import InfraError
 from pz_envs.process import Process
 
 _LINES_KEPT = 5
-
-
-def external(command: str) -> Callable[..., ExternalAgent]:
-    """Return what makes the agent of ``command``, as ``load_agent`` calls it."""
-
-    def make(
-        model: LanguageModel,
-        turn_seconds: float = 120.0,
-        exit_seconds: float = 5.0,
-        temperature: float | None = None,
-        max_new_tokens: int | None = None,
-        models: Mapping[str, str] | None = None,
-        files: str | Sequence[str] = (),
-    ) -> ExternalAgent:
-        check_files(files)
-        agent = ExternalAgent(command, model, turn_seconds, exit_seconds, models)
-        agent.proxy.sampling = Sampling(temperature, max_new_tokens)
-        return agent
-
-    return make
 
 
 class ExternalAgent(CallableAgent):
@@ -83,10 +63,14 @@ class ExternalAgent(CallableAgent):
         self,
         command: str,
         model: LanguageModel,
-        turn_seconds: float,
-        exit_seconds: float,
+        turn_seconds: float = 120.0,
+        exit_seconds: float = 5.0,
+        temperature: float | None = None,
+        max_new_tokens: int | None = None,
         models: Mapping[str, str] | None = None,
+        files: str | Sequence[str] = (),
     ) -> None:
+        check_files(files)
         self._words = command_words(command)
         if shutil.which(self._words[0]) is None:
             raise AgentError(
@@ -98,6 +82,7 @@ class ExternalAgent(CallableAgent):
         self._model_name = model.name
         self._programs: dict[str, _Program] = {}
         self.proxy = RecordingProxy(model, in_rounds=True, models=models)
+        self.proxy.sampling = Sampling(temperature, max_new_tokens)
         self._end = weakref.finalize(self, _close, self.proxy, self._programs)
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:

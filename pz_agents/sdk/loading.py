@@ -373,9 +373,9 @@ def load_object(spec: str) -> Any:
         AgentError: there is no such module, file or name, or it could not be imported.
     """
     if spec.startswith(PREFIX):
-        from pz_agents.sdk.external import external
+        from pz_agents.sdk.external import ExternalAgent
 
-        return external(spec.removeprefix(PREFIX))
+        return functools.partial(ExternalAgent, spec.removeprefix(PREFIX))
     target = spec.removeprefix(PROGRAM) if command_prefix(spec) else _load_named(spec)
     if not (command_prefix(spec) or _is_program_function(target)):
         return target
