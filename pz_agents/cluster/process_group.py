@@ -83,23 +83,13 @@ class Group:
 
     @torch.no_grad()
     def send(self, tensors: Iterable[Tensor]) -> None:
-        """Send rank 0's tensors, to the bit, to the others, who call ``receive`` meanwhile.
+        """Send rank 0's tensors, to the bit, to the others, who are in ``receive_into``.
 
         They are taken one by one, and may lie in the host's memory: only one packet at a time is on
         the group's device.
         """
         for part in packets(_pieces(tensor.detach().contiguous() for tensor in tensors)):
             self._send(torch.cat([piece.to(self._device) for piece in part]))
-
-    def receive(self, kinds: Sequence[Tensor]) -> list[Tensor]:
-        """Return what rank 0 sends, in the host's memory.
-
-        Args:
-            kinds: tensors of the same types and shapes, which may hold nothing (``meta``).
-        """
-        tensors = [torch.empty(kind.shape, dtype=kind.dtype, device="cpu") for kind in kinds]
-        self.receive_into(tensors)
-        return tensors
 
     def receive_into(self, tensors: Iterable[Tensor]) -> None:
         """Overwrite contiguous ``tensors`` with what rank 0 sends."""

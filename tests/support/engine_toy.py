@@ -63,7 +63,8 @@ class Member:
         from pz_agents.cluster.process_group import Group
 
         group = Group(1, 2, host, port, backend, 120.0)
-        found = group.receive([torch.empty(size, device="meta") for size in sizes])
+        found = [torch.empty(size) for size in sizes]
+        group.receive_into(found)
         return [float(each.sum()) for each in found]
 
 
