@@ -149,13 +149,6 @@ def choose_reply_limit(model: LanguageModel, local: int) -> int:
     return API_REPLY_TOKENS if getattr(model, "is_api", False) else local
 
 
-def tokens_to_stop(
-    decode: Callable[[Ids], str], ids: Ids, stops: Sequence[str], anywhere: bool = False
-) -> int | None:
-    """Return how many of ``ids`` it takes until a stop text is complete; None: there is none."""
-    return StopRule(stops, anywhere, decode).count_tokens(ids)
-
-
 def is_trainable(completion: Completion) -> bool:
     """Return whether ``completion`` has its token ids, and one log-prob for each."""
     return 0 < len(completion.token_ids) == len(completion.log_probs)

@@ -20,8 +20,8 @@ from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
     check_request,
-    tokens_to_stop,
 )
+from pz_agents.models.stop_texts import StopRule
 from pz_agents.types import Ids, LogProbs
 
 Script = Callable[[str, int], str]
@@ -85,7 +85,7 @@ class ScriptedModel(ByteTokenizer, Chatting):
         ids = np.append(self.encode(self._reply(request)), END).astype(np.int32)
         stops = np.flatnonzero(np.isin(ids, [END, *request.stop_ids]))
         ids = ids[: int(stops[0]) + 1]
-        told = tokens_to_stop(self.decode, ids, request.stops, request.stops_anywhere)
+        told = StopRule(request.stops, request.stops_anywhere, self.decode).count_tokens(ids)
         ids = ids[:told]
         stopped = len(ids) <= new
         ids = ids[:new]
