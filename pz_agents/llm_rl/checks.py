@@ -15,9 +15,14 @@ from pz_agents.llm_rl.collector import env_factory, needs_prompted_agent
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.returns import check_returns
 from pz_agents.llm_rl.trl_backend.arguments import check_backend
+from pz_agents.models import KINDS, check_model, find_recipe_model, untrainable
+from pz_agents.prompting.agents import ZeroShot, check_choose
 from pz_agents.prompting.reflect_retry import reflect_retry
 from pz_agents.rollout.attempts import NEEDS_ATTEMPTS
 from pz_agents.sdk._external import PROGRAM, command_prefix
+from pz_agents.sdk.arguments import list_parameters
+from pz_agents.sdk.loading import check_argument_names, load_object
+from pz_agents.sdk.trainee import check_trainable
 from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs._records.splits import warn_once
@@ -39,8 +44,6 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
         WrongModelError: there is no such model, it cannot be trained, or it is no critic or no
             reward model.
     """
-    from pz_agents.models import check_model
-
     check_setup(settings, plays=plays)
     for name, model in list_helper_models(settings).items():
         check_helper_model(name, model)
@@ -68,8 +71,6 @@ def check_setup(settings: TrainSettings, *, plays: bool = True) -> None:
 
 def check_conflicts(settings: TrainSettings) -> None:
     """Do the part of ``check`` that holds on every machine."""
-    from pz_agents.models import KINDS, untrainable
-
     options = algorithm_options(settings)
     if settings.agent == "reflexion" and settings.episode_turns == settings.max_turns:
         raise ConfigError(NEEDS_ATTEMPTS)
@@ -105,8 +106,6 @@ def list_helper_models(settings: TrainSettings) -> dict[HelperModel, str]:
 
 def check_helper_model(name: HelperModel, model: str) -> None:
     """Raise a ``WrongModelError`` unless ``model`` can be had and suits the setting ``name``."""
-    from pz_agents.models import KINDS, check_model, find_recipe_model
-
     if name != "teacher_model":
         from pz_agents.learner.critic import classifier_folder
 
@@ -171,10 +170,6 @@ def _check_update(settings: TrainSettings) -> None:
 
 def _has_protocol_prompt(settings: TrainSettings) -> bool:
     """Return whether `agent_kwargs.prompt` is a protocol's, and no argument of a user's class."""
-    from pz_agents.prompting.agents import ZeroShot
-    from pz_agents.sdk.arguments import list_parameters
-    from pz_agents.sdk.loading import load_object
-
     if not isinstance(settings.agent_kwargs.get("prompt"), Mapping):
         return False
     parameter = list_parameters(load_object(settings.agent)).get("prompt")
@@ -190,9 +185,6 @@ def _check_agent(settings: TrainSettings) -> None:
             f"{settings.algorithm} writes prompts or replies itself, so it cannot train the agent "
             f"{settings.agent} with a protocol's `prompt`. Take grpo, gigpo, rloo, dapo or gspo"
         )
-    from pz_agents.prompting.agents import ZeroShot, check_choose
-    from pz_agents.sdk.loading import check_argument_names, load_object
-    from pz_agents.sdk.trainee import check_trainable
 
     check_trainable(settings.agent)
     target = load_object(settings.agent)
