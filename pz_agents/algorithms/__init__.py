@@ -8,7 +8,6 @@ or ``package.module:Name``.
 from __future__ import annotations
 
 import contextlib
-import importlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from pkgutil import resolve_name
@@ -177,8 +176,7 @@ def load_algorithm(name: str) -> Algorithm:
         PzError: a user's file failed while it was imported.
     """
     if name in ALGORITHMS:
-        module, attribute = ALGORITHMS[name].split(":")
-        algorithm: Algorithm = getattr(importlib.import_module(module), attribute)
+        algorithm: Algorithm = resolve_name(ALGORITHMS[name])
         return algorithm
     if ":" in name or name.endswith(".py"):
         from pz_agents.algorithms.user_code import load_user_algorithm
@@ -195,8 +193,7 @@ def load_algorithm(name: str) -> Algorithm:
 @pause_gc()
 def load_trainer(name: str) -> type[Trainer]:
     """Return what a run of the algorithm ``name`` is made with; see ``pz_agents.training.run``."""
-    module, attribute = TRAINERS.get(name, _LANGUAGE_MODELS).split(":")
-    trainer: type[Trainer] = getattr(importlib.import_module(module), attribute)
+    trainer: type[Trainer] = resolve_name(TRAINERS.get(name, _LANGUAGE_MODELS))
     return trainer
 
 
