@@ -404,11 +404,10 @@ def is_trained(algorithm: str) -> bool:
 def is_guided(algorithm: str) -> bool:
     """Return whether a row's `models` guide the search that ``algorithm`` trains, or its agent.
 
-    `planner` and `unizero` stay without a prior: matrices list them beside language models.
+    `unizero` has no prior, also in a row with language models.
     """
-    if algorithm == methods.LEARN or (
-        (method := methods.METHODS.get(algorithm)) and method.presets
-    ):
+    method = methods.METHODS.get(algorithm)
+    if algorithm in (methods.LEARN, "planner") or (method and method.presets):
         return True
     searches = algorithm in algorithms.TRAINERS
     return searches and "language" in algorithms.load_trainer(algorithm).Settings.model_fields

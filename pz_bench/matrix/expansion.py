@@ -150,10 +150,18 @@ def _expand_rows(
         excludes = [entry for entry in matrix.exclude if covers_row(entry, row)]
         for spec, label in _expand_row(matrix, row, where, origin, games):
             pairs = itertools.product(excludes, {spec.env, spec.source.env})
-            if not any(covers(exclude, spec.algorithm, env, spec.model) for exclude, env in pairs):
+            model = spec.model or _find_guide(spec, row)
+            if not any(covers(exclude, spec.algorithm, env, model) for exclude, env in pairs):
                 cells.append(located(spec))
                 labels.append(label)
     return cells, labels
+
+
+def _find_guide(spec: CellSpec, row: Row) -> str | None:
+    """Return the model of ``row`` that ``_guide`` has put into a cell's training, if any."""
+    if not (row.models and is_guided(spec.algorithm)):
+        return None
+    return str(spec.train.get("language", spec.train)["model"])
 
 
 def _name_row(row: Row) -> str:

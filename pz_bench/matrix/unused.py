@@ -38,8 +38,8 @@ def list_unmatched_entries(matrix: Matrix, cells: Sequence[CellSpec]) -> Iterato
         for algorithm, model in itertools.product(
             map(complete_name, row.algorithms), row.models or (None,)
         ):
-            own = model if uses_model(algorithm) else None
-            played |= {(algorithm, env, model if is_guided(algorithm) else own) for env in envs}
+            own = model if uses_model(algorithm) or is_guided(algorithm) else None
+            played |= {(algorithm, env, own) for env in envs}
             tested |= {(algorithm, env, own) for env in (*envs, *further)}
     sections: tuple[tuple[str, Sequence[Exclude], Any], ...] = (
         ("adjust", matrix.adjust, played),
