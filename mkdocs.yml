@@ -60,10 +60,10 @@ plugins:
         guides/rehearsal.md: scaling.md#rehearse
         guides/python.md: bench.md#from-python
         speeds.md: benchmarks/README.md#speeds
-        studies/priors.md: benchmarks/README.md#search-and-priors
-        studies/planner-ablation.md: benchmarks/README.md#the-planner
-        studies/small-models.md: benchmarks/README.md#rl-on-small-models
-        studies/r3l.md: benchmarks/README.md#what-reflection-is-worth
+        studies/priors.md: results.md
+        studies/planner-ablation.md: results.md
+        studies/small-models.md: results.md
+        studies/r3l.md: benchmarks/README.md#the-r3l-study
   - mkdocstrings:
       handlers:
         python:

@@ -3,7 +3,7 @@
     python examples/grpo_and_r3l.py
 
 It takes about one CPU-minute. With this seed, R3L wins 100 % of the held-out episodes and GRPO
-59 %. GRPO's seeds differ widely: leaderboards/studies/reflection.md has five, and the controls.
+59 %. GRPO's seeds differ widely; the matrix `reflection` has five, and the controls.
 """
 
 from pz_agents import train

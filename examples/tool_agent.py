@@ -2,9 +2,6 @@
 
 Train its model on a file of questions and answers:
     pz-agents train --agent "program:python examples/tool_agent.py" --data questions.jsonl ...
-
-benchmarks/studies/tool_agent.py does so with SmolLM2-135M. In about three CPU-minutes, success
-rises from 27 to 100 %.
 """
 
 import json

@@ -515,7 +515,7 @@ def pack(
         say(f"written: {archive} ({len(content) / 1e6:.2f} MB)")
 
 
-@app.command(epilog=examples("merge other-machine/runs", "merge leaderboards/study.tar.xz"))
+@app.command(epilog=examples("merge other-machine/runs", "merge leaderboards/routes.tar.xz"))
 def merge(
     other: Annotated[list[Path], typer.Argument(metavar="FOLDER", hidden=True)],
     runs: options.RunsOption = options.RUNS,

@@ -27,7 +27,7 @@ from pz_bench.report.content.board import Environment, Leaderboard, Row
 from pz_bench.report.content.cells import ABSENT, score_cell, unit_name
 from pz_bench.report.content.headline import first_tables
 from pz_bench.report.render.markdown import escape, score_table
-from pz_bench.texttable import percent, split_interval
+from pz_bench.texttable import split_interval
 from pz_envs.files import write_atomic
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -93,21 +93,18 @@ def write_questions(entries: Sequence[Entry]) -> str:
 
 def _write_figures(entry: Entry) -> tuple[str, str, str]:
     """Return a question's game with its unit, its score, and its strongest control."""
-    board, is_won = read_board(entry["suite"]), entry.get("won", False)
+    board = read_board(entry["suite"])
     rows = {row.label: row for row in board.rows}
     column = {column.short: column for column in board.environments}[entry["column"]]
 
     def write(row: Row) -> str:
-        if is_won:
-            return percent(row.score(column.name).success_rate)
         value, interval, _ = split_interval(score_cell(row, column))
         return f"{value}&nbsp;<sub>{interval.replace(' ', '&nbsp;')}</sub>" if interval else value
 
     control = find_strongest(entry, board, column)
     name = entry.get("controls", {}).get(control.label) or _BASELINES.get(control.algorithm)
-    unit = "% won" if is_won else unit_name(column)
     return (
-        f"{entry['game']}<br><sub>{unit}</sub>",
+        f"{entry['game']}<br><sub>{unit_name(column)}</sub>",
         write(rows[entry["row"]]),
         f"{write(control)}<br><sub>{name or control.name}</sub>",
     )
@@ -125,8 +122,7 @@ def find_strongest(entry: Entry, board: Leaderboard, column: Environment) -> Row
         if row.label in scores and row.label not in entry.get("not_controls", ())
         if row.label in named or row.control or row.algorithm in _BASELINES
     )
-    measure = "success_rate" if entry.get("won") else "value"
-    return max(controls, key=lambda row: getattr(scores[row.label], measure))
+    return max(controls, key=lambda row: scores[row.label].value)
 
 
 def write_summary(summary: Entry, language: str) -> str:
@@ -167,9 +163,6 @@ def write_mean(board: Leaderboard, label: str, heading: str) -> str:
 
 def pages() -> dict[Path, str]:
     """Return each page that shows results, with today's."""
-    questions: dict[str, list[Entry]] = {}
-    for entry in LIST["questions"]:
-        questions.setdefault(entry.get("page", "docs/results.md"), []).append(entry)
     stored = sorted(path.name.removesuffix(".tar.xz") for path in ROOT.glob("leaderboards/*.xz"))
     first, *main = (suite for suite in LIST["main"] if suite in stored)
     studies = [suite for suite in stored if suite not in LIST["main"]]
@@ -179,7 +172,7 @@ def pages() -> dict[Path, str]:
         "README.zh.md": [write_summary(summary, "zh") for summary in readme],
         "leaderboards/README.md": [write_main_table(first), write_links(main)],
         "leaderboards/studies/README.md": [write_links(studies)],
-        **{page: [write_questions(entries)] for page, entries in questions.items()},
+        "docs/results.md": [write_questions(LIST["questions"])],
     }
     for summary in LIST["summaries"]:
         if "page" in summary:

@@ -92,8 +92,6 @@ summaries:
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
 #     of these, the table's own controls, random play and the initial model.
 #   not_controls: the table's controls that explain nothing, such as a teacher.
-#   page: the page that shows it; by default docs/results.md.
-#   won: show the success rate, where the score has partial credit.
 #   Without `row`, the question is about the whole table, and has no figure.
 questions:
   - suite: from-rewards
@@ -185,86 +183,9 @@ questions:
       - zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct
       - zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct
     answer: Yes, as many as published. In DAPO-Math it does not beat the most frequent answer. The grader [makes few errors](benchmarks/README.md#errors-of-the-math-grader).
-  - suite: study
-    page: benchmarks/README.md
-    question: Does GRPO on a small model beat imitation?
-    game: ALFWorld's unseen games
-    row: grpo
-    column: ALFWorld unseen
-    controls: {dagger: imitation (DAgger)}
-    answer: No. It beats shuffled rewards, and ties with eight other RL algorithms.
-  - suite: study
-    page: benchmarks/README.md
-    question: Does GRPO learn arithmetic puzzles?
-    game: Countdown
-    row: grpo
-    column: Countdown (3 numbers)
-    answer: It learns to try more often. A blind search does better.
-  - suite: pretrained
-    page: benchmarks/README.md
-    question: Does GRPO train SmolLM2-135M in 120 episodes?
-    game: BabyAI
-    row: grpo
-    column: BabyAI
-    controls: {"lookahead, no prior": lookahead without a language model}
-    not_controls: [teacher]
-    answer: It beats the initial model, but not a method that has no language model.
   - suite: attempts
-    page: benchmarks/README.md
     question: Does GRPO learn from its own attempts?
     game: Lock with three attempts, a game built for it
     row: grpo with attempts
     column: Lock
     answer: Yes. It nearly reaches the exact optimum.
-  - suite: reflection
-    page: benchmarks/README.md
-    question: Does R3L's reflection help when wins are rare?
-    game: Vault with six keys, a game built for it
-    row: r3l
-    column: 6 keys, correction
-    controls: {grpo with partial rewards: GRPO with partial rewards}
-    answer: It beats learning from wins alone. Partial rewards do about as well.
-  - suite: backends
-    page: benchmarks/README.md
-    question: Do pz's learner and `backend=trl` learn alike?
-    game: Math and ALFWorld
-    answer: Yes. No method's two rows are clearly apart. In Math, R3L never retried and has no rank.
-  - suite: any-game
-    page: docs/algorithms/planner.md
-    question: Does the planner learn a puzzle from scratch?
-    game: Sokoban in new rooms
-    row: planner
-    column: Sokoban 6×6, new rooms
-    controls: {breadth-first search: breadth-first search in its model}
-    answer: Yes, through its world model. A plain search in that model does as well.
-  - suite: public-games
-    page: docs/algorithms/planner.md
-    question: Does the planner's search help against an opponent?
-    game: Connect Four 6 × 5
-    row: planner
-    column: ConnectFour
-    controls: {planner without search: no search}
-    answer: Not clearly.
-  - suite: public-games
-    page: docs/algorithms/planner.md
-    question: Does the planner learn TextWorldExpress?
-    game: MapReader
-    row: planner
-    column: TWX-MapReader
-    won: true
-    answer: Most games. It rarely wins Arithmetic, Sorting and Cooking.
-  - suite: untuned-games
-    page: docs/algorithms/planner.md
-    question: Does the planner learn games that it was not tuned on?
-    game: TextArena's Secretary
-    row: planner
-    column: Secretary
-    answer: Two of four. It stays near random play in the others.
-  - suite: priors
-    page: docs/algorithms/planner.md
-    question: Does a pretrained model give the planner a better prior?
-    game: TextWorld Commonsense
-    row: pretrained prior
-    column: TWC, one object
-    controls: {random weights: a prior on random weights}
-    answer: Hardly. A learned prior helps, with or without pretraining.

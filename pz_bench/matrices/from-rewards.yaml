@@ -86,8 +86,8 @@ tables:
     note: >-
       The same variations and turns, with admissible_mode=experiments and simplifications=easy.
       Training draws all tasks equally. The warm start plays alone in each seed. Over half of its
-      score is partial credit, and nearly all wins are in tasks that a guess can win. The manual's
-      page on ScienceWorld has them by group. Published figures have other protocols.
+      score is partial credit, and nearly all wins are in tasks that a guess can win.
+      Published figures have other protocols.
 published:
   - system: HiPER, Qwen2.5-7B
     source: &hiper HiPER from the README of its code (second-hand)

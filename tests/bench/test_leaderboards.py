@@ -21,7 +21,6 @@ from pz_bench.matrix import load_matrix
 from pz_bench.report._check import number_differences
 from pz_bench.report.content.answer import FIGURE
 from pz_bench.report.content.cells import score_cell
-from pz_bench.report.plots.curves import trained_environments
 from pz_bench.store.pack import unpack
 from pz_envs._formats import NewerFormatError
 
@@ -54,21 +53,21 @@ def test_the_pages_that_quote_results_have_those_of_the_committed_tables():
         assert [link for link in links if not (path.parent / link).exists()] == []
 
 
-def test_every_table_but_the_demonstration_and_the_tuning_answers_a_question():
+def test_every_table_but_the_demonstration_answers_a_question():
     asked = {entry["suite"] for entry in RESULTS["LIST"]["questions"]}
-    assert asked == {*SUITES} - {"quickstart", "study-rates"}
+    assert asked == {*SUITES} - {"quickstart"}
 
 
 def test_releases_of_a_table_are_in_numeric_order():
-    board = replace(RESULTS["read_board"]("priors"), versions={"pz-bench": ("0.10.0", "0.9.0")})
+    board = replace(RESULTS["read_board"]("grid"), versions={"pz-bench": ("0.10.0", "0.9.0")})
     assert RESULTS["write_releases"](board) == "pz 0.9.0 to 0.10.0"
 
 
 def test_a_question_gets_the_strongest_control_also_if_it_names_a_weaker_one():
-    board = RESULTS["read_board"]("reflection")
-    column = next(column for column in board.environments if column.short == "6 keys, correction")
-    entry = {"row": "r3l", "controls": {"grpo": "GRPO"}}
-    assert RESULTS["find_strongest"](entry, board, column).label == "grpo with partial rewards"
+    board = RESULTS["read_board"]("grid")
+    column = next(column for column in board.environments if column.short == "Countdown")
+    entry = {"row": "priorzero", "controls": {"grpo": "GRPO"}}
+    assert RESULTS["find_strongest"](entry, board, column).label == "hand rule"
     with pytest.raises(ValueError, match="gpro"):
         RESULTS["find_strongest"](entry | {"controls": {"gpro": ""}}, board, column)
 
@@ -92,18 +91,12 @@ def test_from_rewards_keeps_no_human_goal(tmp_path):
     assert {(episode.scores_only, episode.instruction) for episode in episodes} == {(True, "")}
 
 
-def test_science_groups_match_the_store():
-    script = runpy.run_path(str(ROOT / "benchmarks" / "studies" / "science_groups.py"))
-    assert script["build_table"]() in (ROOT / "docs" / "envs" / "adventures.md").read_text("utf-8")
-
-
 def csv_values(text):
     lines = csv.DictReader(io.StringIO(text))
     return {(line["label"], line["environment"]): line["value"] for line in lines}
 
 
 @pytest.mark.published
-@pytest.mark.sweep_all_but(*{*SUITES} - {"study"})
 @pytest.mark.parametrize("suite", SUITES)
 def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
     unpack(LEADERBOARDS / f"{suite}.tar.xz", tmp_path)
@@ -118,8 +111,6 @@ def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
     assert csv_values(written["csv"]) == csv_values(report.as_csv(board))
     assert (board.answer_problem, bool(board.question)) == ("", True)
     assert json.loads(written["json"])["answer"] == board.answer
-    if suite == "any-game":  # too many games for one figure
-        assert trained_environments(board) == list(board.answer_columns)
     page = re.sub("</?sub>", "", written["md"]).replace("&nbsp;", " ")
     for row in board.rows:
         for score in row.scores:
