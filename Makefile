@@ -31,11 +31,11 @@ unexport PYTHONDONTWRITEBYTECODE
 
 install: $(INSTALLED)
 
-$(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/pyproject.toml pz_bench/pyproject.toml
+$(INSTALLED): .python-version constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/pyproject.toml pz_bench/pyproject.toml
 	@bash tools/install.sh
 	@touch $@
 
-.venv/.installed-bench: constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/pyproject.toml pz_bench/pyproject.toml
+.venv/.installed-bench: .python-version constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/pyproject.toml pz_bench/pyproject.toml
 	@bash tools/install.sh bench
 	@touch $@
 

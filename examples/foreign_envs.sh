@@ -13,8 +13,8 @@ uv() { python -m uv --quiet "$@"; }
 echo "Installing openenv and tale-suite" >&2
 uv venv --python "$(command -v python)" "$folder/openenv"
 uv pip install --python "$folder/openenv" openenv
-# tale-suite asks for Python 3.12 and for many packages that this game does not need.
-uv pip install --python "$(command -v python)" --python-version 3.12 --target "$folder/tales" \
+# tale-suite asks for many packages that this game does not need.
+uv pip install --python "$(command -v python)" --target "$folder/tales" \
   --no-deps tale-suite==1.0.0rc2 textworld-express py4j orjson termcolor
 
 echo "Starting the environment that 'openenv init' writes" >&2

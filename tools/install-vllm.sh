@@ -12,7 +12,7 @@ wanted="$(sha256sum <"$pins") $PWD"
 say() { printf '\033[1m[install-vllm]\033[0m %s\n' "$*"; }
 
 if [ "$(cat "$venv/.installed" 2>/dev/null)" != "$wanted" ]; then
-  python=$(command -v python3.11 || command -v python3)
+  python=$(command -v "python$(cat .python-version)" || command -v python3)
   say "making $venv with $("$python" --version)"
   "$python" -m venv "$venv"
   "$venv/bin/python" -m pip --disable-pip-version-check install --quiet uv

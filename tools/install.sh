@@ -9,35 +9,36 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 scope=${1:-all}
 system=$(uname -s)
+read -r tested < .python-version
 
 say() { printf '\033[1m[install]\033[0m %s\n' "$*"; }
 
 # Prints the command that installs a Python, a compiler or Java on this platform.
 advice() {
   case "$system $1" in
-    "Darwin python") echo "brew install python@3.11" ;;
+    "Darwin python") echo "brew install python@$tested" ;;
     "Darwin compiler") echo "xcode-select --install" ;;
     "Darwin java") echo "brew install --cask temurin" ;;
+    *\ python) echo "uv python install $tested" ;;
     *) if command -v dnf >/dev/null; then echo "sudo dnf install $(rpm_packages "$1")"
        else echo "sudo apt-get install $(deb_packages "$1")"; fi ;;
   esac
 }
 deb_packages() {
-  case $1 in python) echo python3 python3-venv ;; compiler) echo gcc g++ make ;; java) echo default-jre-headless ;; esac
+  case $1 in compiler) echo gcc g++ make ;; java) echo default-jre-headless ;; esac
 }
 rpm_packages() {
-  case $1 in python) echo python3.11 ;; compiler) echo gcc gcc-c++ make ;; java) echo java-latest-openjdk-headless ;; esac
+  case $1 in compiler) echo gcc gcc-c++ make ;; java) echo java-latest-openjdk-headless ;; esac
 }
 
-# Prints the first Python that has venv, and wheels of the pinned versions. The system's 3.11 comes
-# first if it has headers: it is an optimized build, and pyenv's is not. For another one, make .venv
-# beforehand.
+is_supported() { "$1" -c 'import sys, ensurepip; sys.exit(sys.version_info < (3, 14))' 2>/dev/null; }
+
+# Prints the first Python that is new enough. For another one, make .venv beforehand.
 find_python() {
-  local first='' name
-  if [ "$system" = Linux ] && [ -f /usr/include/python3.11/Python.h ]; then first=/usr/bin/python3.11; fi
-  for name in .venv/bin/python $first python3.11 python3.12 python3.13 python3 python3.14 python \
+  local name
+  for name in .venv/bin/python "python$tested" python3 python3.15 python \
     /opt/homebrew/bin/python3 /usr/local/bin/python3; do
-    if "$name" -c 'import sys, ensurepip; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then
+    if is_supported "$name"; then
       echo "$name"
       return
     fi
@@ -47,14 +48,13 @@ find_python() {
 
 has() {
   case $1 in
-    python) find_python ;;
     compiler) gcc --version && g++ --version && make --version ;;
     java) [ "$scope" = bench ] || java -version ;;
   esac >/dev/null 2>&1
 }
 
 packages=
-for need in python compiler java; do has $need || packages="$packages $(deb_packages $need)"; done
+for need in compiler java; do has $need || packages="$packages $(deb_packages $need)"; done
 if [ -n "$packages" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
   say "installing system packages:$packages"
   # shellcheck disable=SC2086  (a list of words on purpose)
@@ -63,7 +63,7 @@ if [ -n "$packages" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; th
     say "apt-get failed"
 fi
 python=$(find_python) || {
-  say "pz needs Python 3.11 to 3.14 with venv; python3 is: $(python3 --version 2>&1 || true)"
+  say "pz needs Python 3.14 or newer, with venv; python3 is: $(python3 --version 2>&1 || true)"
   say "get it: $(advice python), or see https://www.python.org/downloads/"
   exit 1
 }
@@ -72,8 +72,8 @@ has java || say "no Java, which ScienceWorld and TextWorldExpress need. Get it: 
 
 [ "$python" = .venv/bin/python ] || {
   # venv would keep the interpreter that is there.
-  if .venv/bin/python -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then
-    say "pz needs Python 3.11 to 3.14, and .venv has a later one. Delete it: make clean"
+  if .venv/bin/python -c '' 2>/dev/null; then
+    say "pz needs Python 3.14 or newer, and .venv has an earlier one. Delete it: make clean"
     exit 1
   fi
   say "creating .venv with $("$python" --version)"
@@ -104,7 +104,7 @@ engine() {
   shift
   PATH="$PWD/.venv/bin:$PATH" "${uv[@]}" "$@" && return
   [ "${PZ_ALL_ENGINES:-0}" != 1 ] || exit 1
-  say "$what could not be built and is left out. To try again: bash tools/install.sh $scope"
+  say "$what could not be installed and is left out. To try again: bash tools/install.sh $scope"
 }
 
 if [ "$scope" = bench ]; then
@@ -113,13 +113,14 @@ if [ "$scope" = bench ]; then
   engine Jericho jericho
 else
   say "installing pz-envs, pz-agents, pz-bench, every engine and the tools of 'make test'"
-  "${uv[@]}" -e ./pz_envs -e './pz_agents[openai,ray]' -e ./pz_bench \
+  "${uv[@]}" -e ./pz_envs -e ./pz_agents -e ./pz_bench \
     pytest pytest-timeout pytest-xdist hypothesis anthropic hatchling ruff mypy types-PyYAML \
     nbclient nbformat ipykernel \
     py4j tatsu networkx more_itertools hashids mementos prompt_toolkit termcolor tqdm \
     nltk chess python-dotenv requests websockets
   # These ask for more than pz calls: rliable for a plotting stack, where the tests use its metrics.
   "${uv[@]}" --no-deps alfworld scienceworld rliable textworld-express textarena
+  engine Ray -e ./pz_envs -e './pz_agents[ray]' # it has no build for Python 3.15 yet
   engine Jericho jericho
   engine TextWorld --no-deps textworld
   engine Minigrid minigrid

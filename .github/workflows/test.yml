@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-java@v5
         with:
           distribution: temurin
@@ -38,7 +38,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - uses: actions/setup-java@v5
         with:
           distribution: temurin
@@ -53,16 +53,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - {versions: lowest, python: "3.11"}
-          - {versions: newest, python: "3.14"}
+        versions: [lowest, newest]
     env:
       TORCH_INDEX: https://download.pytorch.org/whl/cpu
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: bash tools/test-versions.sh ${{ matrix.versions }}
 
   downloads:
@@ -73,7 +71,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-java@v5
         with:
           distribution: temurin

@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 PROGRAMS = {
     "uname": "echo Darwin",
     "python3": "exit 1",  # Apple's 3.9
-    "python3.13": 'if [ "$2" = venv ]; then mkdir -p .venv/bin; cp stubs/* .venv/bin; fi',
+    "python3.14": 'if [ "$2" = venv ]; then mkdir -p .venv/bin; cp stubs/* .venv/bin; fi',
 }
 IN_VENV = {
     "python": "exit 0",
@@ -30,7 +30,8 @@ def install(tmp_path):
     for name in ("cp", "cut", "dirname", "du", "grep", "id", "mkdir"):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     (tmp_path / "tools").mkdir()
-    shutil.copy(ROOT / "constraints.txt", tmp_path)
+    for name in ("constraints.txt", ".python-version"):
+        shutil.copy(ROOT / name, tmp_path)
     script = shutil.copy(ROOT / "tools" / "install.sh", tmp_path / "tools")
 
     def run(scope, **variables):
@@ -46,10 +47,10 @@ def test_it_finds_a_newer_python_and_goes_on_without_engines(install, tmp_path, 
     done = install(scope)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "-e ./pz_bench" in (tmp_path / "installed").read_text()
-    assert "Jericho could not be built" in done.stdout
+    assert "Jericho could not be installed" in done.stdout
     assert "xcode-select --install" in done.stdout
     assert "apt-get" not in done.stdout
-    for text in ("TextWorld could not be built", "brew install --cask temurin"):
+    for text in ("TextWorld could not be installed", "brew install --cask temurin"):
         assert (text in done.stdout) == (scope == "all")
 
 
@@ -59,18 +60,18 @@ def test_a_missing_engine_is_an_error_where_all_are_demanded(install):
     assert "installing pz-envs" in done.stdout
 
 
-@pytest.mark.parametrize("program", ["bin/python3.13", ".venv/bin/python"])
-def test_python_without_pinned_wheels_is_refused(install, tmp_path, program):
+@pytest.mark.parametrize("program", ["bin/python3.14", ".venv/bin/python"])
+def test_an_earlier_python_is_refused(install, tmp_path, program):
     python = tmp_path / program
     python.parent.mkdir(parents=True, exist_ok=True)
-    code = "import sys, ensurepip; sys.version_info = (3, 15, 0); $2"
+    code = "import sys, ensurepip; sys.version_info = (3, 13, 0); $2"
     python.write_text(f'#!/bin/sh\nexec "{sys.executable}" -c "{code}"\n')
     python.chmod(0o755)
     script = tmp_path / "tools" / "install.sh"  # the machine's own Pythons are not to be found
     script.write_text(script.read_text().replace("/bin/python3", "/bin/absent"))
     done = install("bench")
     assert done.returncode == 1
-    assert "pz needs Python 3.11 to 3.14" in done.stdout
+    assert "pz needs Python 3.14 or newer" in done.stdout
 
 
 @pytest.mark.parametrize("file", ["constraints-gpu.txt", "tools/constraints-vllm.txt"])
