@@ -5,8 +5,6 @@ values are found by comparing the module with its source; nothing is run. What t
 changes, such as a cache or a counter, is not among them.
 """
 
-from __future__ import annotations
-
 import abc
 import ast
 import contextlib
@@ -88,10 +86,11 @@ def find_variables() -> dict[int, Variable]:
     assigned, script = find_changed_values(_main_cells()), _main_source()
     installed = tuple(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib"))
     # A module stands after those that it imports, so the first that has a value defines it.
-    for name, module in list(sys.modules.items()):
+    for module in list(sys.modules.values()):
         file = vars(module).get("__file__") if isinstance(module, ModuleType) else None
         is_installed = str(file).startswith(installed)  # much quicker than `is_users`
-        if name != "__main__" and not is_installed and is_users(module):
+        is_script = module is sys.modules["__main__"]  # multiprocessing gives it a second name
+        if not (is_script or is_installed) and is_users(module):
             assigned |= {id(vars(module).get(key)) for key in _assigned_by_main(module)}
             for variable, value in list_variables(module, script):
                 variables.setdefault(id(value), variable)
@@ -136,7 +135,7 @@ def _differs(value: Any, statements: list[ast.stmt]) -> bool:
         return False
     try:
         written = ast.literal_eval(statements[0].value or "")
-    except (ValueError, SyntaxError, TypeError):
+    except ValueError, SyntaxError, TypeError:
         return False
     return bool(written != value or type(written) is not type(value))
 

@@ -5,8 +5,6 @@ classes, and sets in the order of their hashes. ``Fingerprint`` goes through the
 object and leaves these out.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dis
 import functools
@@ -30,6 +28,12 @@ _SHARED_STATE = ("random", "numpy.random", "os", "sys")
 _LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
 _GENERATORS = ("Random", "RandomState", "Generator")
 _BOOKKEEPING = ("__module__", "__doc__", "__firstlineno__", "__slotnames__", "__signature__")
+_ANNOTATIONS = (
+    "__annotations__",
+    "__annotations_cache__",
+    "__annotate_func__",
+    "__classdictcell__",
+)
 _LAYOUT = ("NOP", "PUSH_NULL", "EXTENDED_ARG")
 _JUMPS = frozenset((*dis.hasjrel, *dis.hasjabs))
 
@@ -238,7 +242,7 @@ class Fingerprint:
         for item in kept:
             if item.opname == "IMPORT_NAME":
                 self.imports.add(item.argval)
-            name = item.opname.replace("LOAD_METHOD", "LOAD_ATTR")
+            name = item.opname
             if item.opcode in _JUMPS:
                 self._write(name, sum(other.offset < item.argval for other in kept))
             elif item.opcode in dis.hasconst:
@@ -258,7 +262,7 @@ def _plain_name(module: str) -> str:
 
 def _describes_class(name: str) -> bool:
     is_derived = name.startswith("__pydantic_") and name != "__pydantic_fields__"
-    return not is_derived and name not in (*_BOOKKEEPING, "__annotations__", "_abc_impl")
+    return not is_derived and name not in (*_BOOKKEEPING, *_ANNOTATIONS, "_abc_impl")
 
 
 def _variables(function: FunctionType) -> dict[str, Any]:

@@ -6,8 +6,6 @@ it is the same for the same object, and cell ids treat it like any user's file. 
 table never loads it. Modules are pickled by name, with the values that were set in them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import hashlib
@@ -15,6 +13,7 @@ import importlib
 import io
 import os
 import pickle
+import pickletools
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -183,6 +182,15 @@ def restore(namespace: dict[str, Any]) -> Any:
         if isinstance(item, type) and issubclass(item, pydantic.BaseModel):
             _inherit_fields(item)
     return target
+
+
+def is_of_other_python(path: Path) -> bool:
+    """Return whether a ``.py`` file loads an object that another version of Python stored."""
+    try:
+        header = pickletools.genops(path.with_name(_PICKLE).read_bytes())
+        return next(text for _, text, _ in header if isinstance(text, str)) != _PYTHON
+    except OSError, ValueError, StopIteration:
+        return False
 
 
 def _inherit_fields(model: type[pydantic.BaseModel]) -> None:

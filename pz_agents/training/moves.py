@@ -5,8 +5,6 @@ is recognised by the hash that the run's checkpoint has of it. A file of code is
 was edited since; resuming warns of that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -14,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from pz_agents.sdk.stored_objects import is_of_other_python
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.inputs import INPUTS, hash_input
@@ -48,6 +47,8 @@ def align_paths(saved: Mapping[str, Any], now: Mapping[str, Any], run: Path) -> 
             return old
         if before.group(1, 3) != now.group(1, 3):
             return old
+        if is_of_other_python(Path(before[2])):  # only its script can make that object again
+            return now[0]
         is_same_place = os.path.exists(before[2]) and os.path.samefile(before[2], now[2])
         digest = _stored_hashes(run).get(setting)
         return now[0] if is_same_place or (digest and hash_input(setting, new) == digest) else old

@@ -14,6 +14,7 @@ import pytest
 from pz_agents.sdk.loading import RandomAgent, load_agent
 from pz_agents.sdk.object_names import name_of
 from pz_agents.sdk.sources import source_files, source_hash
+from pz_agents.training.moves import align_paths
 from pz_envs.catalog import load_object, make_env
 from pz_envs.errors import ConfigError
 
@@ -339,3 +340,27 @@ def test_a_source_is_parsed_again_only_after_an_edit(tmp_path, monkeypatch):
     assert source_files(str(main)) == [main]
     (tmp_path / "two.py").write_text("")
     assert source_files(str(main)) == [main, tmp_path / "two.py"]
+
+
+def test_the_second_name_of_a_script_owns_no_variable(notebook, tmp_path, monkeypatch):
+    Path("named_world.py").write_text(WORLD)
+    main = notebook("from named_world import guard\ndef locked():\n    return guard.locked()")
+    main.__file__ = str(tmp_path / "script.py")
+    world = sys.modules.pop("named_world")
+    monkeypatch.setitem(sys.modules, "__second_main__", main)  # as multiprocessing does
+    sys.modules["named_world"] = world
+    assert elsewhere(f"print(load_object({name_of(main.locked, tmp_path)!r})())") == "False"
+
+
+def test_a_run_takes_the_object_that_its_script_makes_in_a_new_python(
+    notebook, tmp_path, monkeypatch
+):
+    def store(size):
+        return {"env": name_of(notebook(f"def game():\n    return {size}").game, tmp_path)}
+
+    with monkeypatch.context() as patch:
+        patch.setattr("pz_agents.sdk.stored_objects._PYTHON", "3.11")
+        earlier = store(1)
+    now, edited = store(2), store(3)
+    assert align_paths(earlier, now, tmp_path) == now
+    assert align_paths(now, edited, tmp_path) == now
