@@ -4,8 +4,6 @@ Semaphores, clients and connections belong to the loop that first used them. A u
 keep them from step to step and from run to run, so the loop lives as long as the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import functools

@@ -9,8 +9,6 @@ SQLite connection, or a coroutine with its event loop. ``call_in_owner`` and ``a
 it there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -20,7 +18,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_agents._event_loop import start_task, wait_for
 
@@ -28,7 +26,6 @@ _THREAD_NAME = "pz-turn"
 _POLL_SECONDS = 0.005
 _CANCEL_SECONDS = 1.0
 
-_Result = TypeVar("_Result")
 _current = threading.local()
 
 
@@ -107,8 +104,8 @@ class Interleaver:
             if not self._closed:
                 function()
 
-    def _call(self, function: Callable[[], _Result]) -> _Result:
-        future: Future[_Result] = Future()
+    def _call[Result](self, function: Callable[[], Result]) -> Result:
+        future: Future[Result] = Future()
         self._jobs.append((partial(contextvars.copy_context().run, function), future))
         if self._closed:
             raise _Closed
@@ -116,10 +113,10 @@ class Interleaver:
         with let_others_run():
             return future.result()
 
-    def _await(self, answer: Awaitable[_Result]) -> _Result:
+    def _await[Result](self, answer: Awaitable[Result]) -> Result:
         done = threading.Event()
 
-        def start() -> asyncio.Future[_Result]:
+        def start() -> asyncio.Future[Result]:
             self._tasks.add(task := start_task(answer))
             task.add_done_callback(self._tasks.discard)
             task.add_done_callback(lambda _: done.set())
@@ -159,7 +156,7 @@ def keep_others_waiting() -> Iterator[None]:
         _current.group = group
 
 
-def call_in_owner(function: Callable[[], _Result]) -> _Result:
+def call_in_owner[Result](function: Callable[[], Result]) -> Result:
     """Return the result of ``function``, called by the owner of this thread's group, if any."""
     group: Interleaver | None = getattr(_current, "home", None)
     return function() if group is None else group._call(function)

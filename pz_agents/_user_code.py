@@ -1,7 +1,5 @@
 """Tells a user's code from pz's and from libraries, and says where in it an error happened."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

@@ -8,11 +8,9 @@ Ctrl-C exits 130, another signal 128 plus its number, and the same command goes 
 
 from __future__ import annotations
 
-import atexit
 import collections
 import enum
 import functools
-import gc
 import json
 import logging
 import sys
@@ -36,6 +34,7 @@ from pz_agents.commands.shared import (
 from pz_agents.commands.waiting import show_wait
 from pz_agents.evaluation.cli import evaluate
 from pz_agents.pretraining.cli import pretrain, teach_prior
+from pz_envs.platforms import skip_collection_at_exit
 
 if TYPE_CHECKING:
     from pz_agents.training.settings import RunSettings
@@ -100,7 +99,7 @@ def main() -> None:
     handler = logging.StreamHandler()
     handler.setFormatter(_PrintableFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
-    atexit.register(gc.freeze)  # else Python takes seconds to take torch's modules apart
+    skip_collection_at_exit()
     try:
         app(prog_name="pz-agents")
     except Exception as error:

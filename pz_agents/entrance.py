@@ -1,7 +1,5 @@
 """``pz_agents.train``: the command ``pz-agents train`` as a function."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

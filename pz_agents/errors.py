@@ -1,7 +1,5 @@
 """Errors of this package, beside those of ``pz_envs.errors``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Literal
 

@@ -5,8 +5,6 @@ saves at one saves at all. Handlers are put back where a block ends, and only th
 any. SIGHUP and SIGUSR1 are left alone where they are ignored (``nohup``) or have another handler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -5,8 +5,6 @@ a trainer. Settings, runs and cell ids have the trainer's name, as in earlier re
 read has the method's. The tables hold places as text, so reading them imports no method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -5,8 +5,6 @@ that opens that kind of file calls it, so the rest of pz knows today's format al
 changes. A setting that a stored run lacks has its default, unless a function here fills it in.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence

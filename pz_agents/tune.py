@@ -7,8 +7,6 @@ checkpoints. A setting's range is written ``KEY=KIND(ARGUMENTS)``, which is read
 grammar below and never evaluated.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import json

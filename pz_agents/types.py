@@ -4,8 +4,6 @@ Token ids and log-probs are written once, when they are sampled, and travel unto
 Nothing here is ever decoded and re-encoded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal

@@ -4,8 +4,6 @@ A source's ``turns`` is its turn limit, or one for each environment. ``other_mea
 over ``SYSTEM @ ENVIRONMENT`` for figures that are not the mean final score of a column's episodes.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import functools
 import json

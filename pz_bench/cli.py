@@ -6,7 +6,6 @@ measured yet, 130 interrupted, 143 interrupted by SIGTERM.
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import gc
 import itertools
@@ -26,6 +25,7 @@ from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
 from pz_bench.commands.options import examples
 from pz_bench.commands.printing import open_console, print_json, say, warn
+from pz_envs.platforms import skip_collection_at_exit
 
 if TYPE_CHECKING:
     from pz_bench.runner.job import Job
@@ -642,7 +642,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:  # else the process is the caller's
         gc.set_threshold(_YOUNG_OBJECTS)
-        atexit.register(gc.freeze)  # else Python searches all modules for garbage as it ends
+        skip_collection_at_exit()
     terminated = False
 
     def terminate(number: int, frame: FrameType | None) -> None:

@@ -9,8 +9,6 @@ are copied to ``upgraded_train`` instead. A cell that one of the ``_KNOWN_ERRORS
 revision 0 for that part, and so has no rank.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math

@@ -6,8 +6,6 @@ of an environment that has none of them. Each of the ``tasks`` has its ``id``, i
 arguments of ``reset``, and what a trainer needs that does not use pz: goals, files, rooms.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

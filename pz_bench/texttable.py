@@ -4,8 +4,6 @@ Every form of a table shows the same cells, so no two can disagree. Shares are i
 decimal; CSV and JSON hold the plain numbers instead.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ The splits share no word that is asked about, so an agent that only memorises pl
 chance. Stored cells name this module, and depend on the order of its words and random draws.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass

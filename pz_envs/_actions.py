@@ -1,7 +1,5 @@
 """Turns commands into the actions that a Gymnasium game takes, as its action space says."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json
@@ -185,7 +183,7 @@ def _parse(space: Any, text: str) -> Any:
             action = _convert(space, json.loads(form))
             if space.contains(action):
                 return action
-        except (ValueError, TypeError, LookupError, OverflowError, RecursionError):
+        except ValueError, TypeError, LookupError, OverflowError, RecursionError:
             continue
     raise ValueError(f"{text[:40]!r} is not in {space}")
 

@@ -1,7 +1,5 @@
 """What ``check`` tells the author of a game that keeps the rules, but would be scored poorly."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress

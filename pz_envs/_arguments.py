@@ -1,16 +1,20 @@
 """Checks a game's arguments, and reads numbers and flags that reach it as texts."""
 
-from __future__ import annotations
-
 import contextlib
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from inspect import Parameter
+from annotationlib import Format
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from inspect import Parameter, Signature, signature
 from typing import Any
 
 from pz_envs.errors import ConfigError, did_you_mean
 
 _FLAGS = {"true": True, "false": False}
+
+
+def read_signature(target: Callable[..., Any]) -> Signature:
+    """Return a signature whose annotations are texts: they may name what is never imported."""
+    return signature(target, annotation_format=Format.STRING)
 
 
 def check_choice(name: str, value: object, choices: Iterable[str]) -> None:

@@ -5,8 +5,6 @@ as slow. So it is installed once there is both a listener and code from outside 
 listeners it calls a built-in function without an effect.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 import sys

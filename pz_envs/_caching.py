@@ -4,25 +4,21 @@
 threads at once, so each of them would read the same archive.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pz_envs.errors import InfraError
 from pz_envs.files import locked
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
-
-def locked_cache(maxsize: int) -> Callable[[_Function], _Function]:
+def locked_cache[Function: Callable[..., Any]](maxsize: int) -> Callable[[Function], Function]:
     """Return ``lru_cache(maxsize)`` with a lock: one thread computes, and the others wait."""
 
-    def decorate(function: _Function) -> _Function:
+    def decorate(function: Function) -> Function:
         cached = functools.lru_cache(maxsize)(function)
         # By process, since a forked child may inherit a lock that another thread held.
         locks: dict[int, threading.RLock] = {}
@@ -33,7 +29,7 @@ def locked_cache(maxsize: int) -> Callable[[_Function], _Function]:
                 return cached(*args, **kwargs)
 
         vars(call).update(cache_clear=cached.cache_clear, cache_info=cached.cache_info)
-        return cast(_Function, call)
+        return cast(Function, call)
 
     return decorate
 

@@ -6,8 +6,6 @@ reference is the copy that the first leaderboards recorded, which keeps their id
 is known by its bytes. Nothing is downloaded here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Nothing is downloaded or installed.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import shutil

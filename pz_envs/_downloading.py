@@ -4,8 +4,6 @@ A mirror is a copy of pz's download folder behind a URL, and replaces every othe
 must have the recorded bytes, or else hold exactly the recorded tasks.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import os

@@ -5,8 +5,6 @@ and a user's own file. Scores on these cannot be compared with published figures
 from the arguments and data hashes that a stored cell holds, so it works for old cells too.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import logging

@@ -1,7 +1,5 @@
 """What ``gymnasium.make`` calls for an id of a family: ``"pz_envs._entry_points:pz/Zork1-v0"``."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

@@ -4,8 +4,6 @@ Only small files under a free licence come unasked; today that is the MIT releas
 ``PZ_OFFLINE=1`` stops every download. Listing environments and ``missing`` never download.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import logging

@@ -6,8 +6,6 @@ packages, pz and its cache are left out. The hook cannot see what programs and c
 it only notes that they ran.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -5,8 +5,6 @@ A change to any stored format takes the next number, a migration and a stored sa
 The number is part of no path and no id: what is stored under one must be found again.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pz_envs.errors import DataError

@@ -4,8 +4,6 @@ py4j's own client repeats a call whose answer is missing, which would play a ste
 root logger, and frees Java objects from the garbage collector; this one does none of that.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import time

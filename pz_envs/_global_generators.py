@@ -3,8 +3,6 @@
 Episodes that run at once in one process share these, so a game must not draw from them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ An ``info`` is known by its ``extra``, which is new in every turn and survives a
 copy. Nothing is stored in the ``info`` or in the environment, since users pickle and hash both.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Mapping
 from dataclasses import dataclass

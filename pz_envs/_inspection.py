@@ -1,7 +1,5 @@
 """What only making a foreign game shows: its turn limit, its wrappers, and the pz id inside."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -8,8 +8,6 @@ engines let them decide the order of sets: without that, what an episode shows w
 Java did before it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import os
@@ -21,7 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 from pz_envs._gateway import Connection, Overdue
 from pz_envs.errors import ConfigError, EnvError, InfraError, install_command, require
@@ -181,27 +179,24 @@ class JavaProcess:
                 raise self.lost(late) from None
             except ConnectionError:
                 raise self.lost(f"died during `{what}`") from None
-            except (EnvError, ConfigError):
+            except EnvError, ConfigError:
                 raise
             except BaseException:
                 self.lost("was interrupted")  # an answer may be under way: nothing to go on with
                 raise
 
 
-_Process = TypeVar("_Process", bound=JavaProcess)
-
-
-class SharedProcess(Generic[_Process]):
+class SharedProcess[Process: JavaProcess]:
     """The one process of an engine, which ``start`` makes from a heap size when it is needed."""
 
-    def __init__(self, start: Callable[[int], _Process]) -> None:
+    def __init__(self, start: Callable[[int], Process]) -> None:
         self._start = start
         self._guard = threading.RLock()
-        self._jvm: _Process | None = None
+        self._jvm: Process | None = None
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._after_fork)
 
-    def lease(self, heap_mb: int) -> _Process:
+    def lease(self, heap_mb: int) -> Process:
         """Return the process, started when there is none; give it back with ``release``.
 
         Raises:
@@ -225,7 +220,7 @@ class SharedProcess(Generic[_Process]):
             jvm.leases += 1
             return jvm
 
-    def release(self, jvm: _Process) -> None:
+    def release(self, jvm: Process) -> None:
         """Give a leased process back; unused for two seconds, it ends."""
         with self._guard:
             jvm.users -= 1
@@ -234,7 +229,7 @@ class SharedProcess(Generic[_Process]):
                 timer.daemon = True
                 timer.start()
 
-    def _end_if_unused(self, jvm: _Process, leases: int) -> None:
+    def _end_if_unused(self, jvm: Process, leases: int) -> None:
         """End a process that nobody leased since it was given back."""
         with self._guard:
             if jvm.leases == leases:

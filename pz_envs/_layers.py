@@ -1,7 +1,5 @@
 """The Gymnasium wrappers around a game, and what each of them changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import gymnasium

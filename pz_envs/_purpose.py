@@ -4,15 +4,13 @@ So a function that wraps ``gymnasium.make("pz/Sokoban-v0")`` is evaluated on the
 bare id is. A split that the user's code names is kept.
 """
 
-from __future__ import annotations
-
 import contextlib
-import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from pz_envs._arguments import read_signature
 from pz_envs.families import EnvRow
 
 _default_splits: dict[str, str] = {}
@@ -72,7 +70,7 @@ def add_split(env: object, arguments: Sequence[Any], named: Mapping[str, Any]) -
     rows = [r for r in request.rows if r.entry_point == f"{kind.__module__}:{kind.__qualname__}"]
     if not rows:
         return kwargs
-    given = dict(zip(inspect.signature(kind).parameters, arguments, strict=False)) | dict(named)
+    given = dict(zip(read_signature(kind).parameters, arguments, strict=False)) | dict(named)
     row = request.made[id(env)] = max(
         rows, key=lambda r: sum(1 if given.get(k) == v else -1 for k, v in r.kwargs.items())
     )

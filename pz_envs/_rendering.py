@@ -1,7 +1,5 @@
 """What a Gymnasium game shows, as plain text: its observation, or its ``ansi`` rendering."""
 
-from __future__ import annotations
-
 import re
 import warnings
 from typing import Any

@@ -1,7 +1,5 @@
 """Texts in the shared memory of Gymnasium's ``AsyncVectorEnv``."""
 
-from __future__ import annotations
-
 import multiprocessing
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ What follows such a line is a remark, unless it takes the answer back. "Answer:"
 whole solution; then it states nothing. The time is linear in the reply's length.
 """
 
-from __future__ import annotations
-
 import re
 
 from pz_envs.notation import ANSWER_LEAD

@@ -1,7 +1,5 @@
 """Keeps text from users, games and models from acting as commands to a terminal."""
 
-from __future__ import annotations
-
 import re
 
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")

@@ -5,8 +5,6 @@ of a reply on a named channel (gpt-oss). ``unify_thoughts`` rewrites all of thes
 so that parsers need to know one form only. Every function takes linear time.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads the turn limit that a game states: by its arguments, its class or a ``TimeLimit``."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The release number that the three packages share, and the hash of their sources."""
 
-from __future__ import annotations
-
 import glob
 import hashlib
 import importlib.util

@@ -1,7 +1,5 @@
 """Turns whatever a user's function or id makes into a ``TextEnv``; wrappers keep their effect."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import warnings

@@ -5,8 +5,6 @@ maps the command inside the reply, so that it works alike for every agent. One t
 apart was written for whole replies, and gets those.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dis
 import functools
@@ -134,5 +132,6 @@ def _cuts_text(code: CodeType) -> bool:
         searches
         or not _PARSING.isdisjoint(code.co_names)
         or any(name.endswith("_SLICE") for name in operations)
+        or any(isinstance(constant, slice) for constant in code.co_consts)
         or any(_cuts_text(inner) for inner in code.co_consts if isinstance(inner, CodeType))
     )

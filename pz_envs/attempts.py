@@ -8,8 +8,6 @@ attempts. So a win in attempt n earns ``DISCOUNT ** (n - 1)``, and losses with p
 never add up to more than the best of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -9,8 +9,6 @@ offer as entry points ``pz_envs.families``. Finding a row runs no engine and no 
 does not change, and imports the files beside it (see ``user_modules``).
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools
@@ -29,7 +27,7 @@ from typing import Any, Literal
 import gymnasium
 from gymnasium.envs.registration import EnvSpec, load_env_creator
 
-from pz_envs._arguments import read_texts
+from pz_envs._arguments import read_signature, read_texts
 from pz_envs._audit_hook import expect_users_code
 from pz_envs._info_sources import source_of
 from pz_envs._purpose import Request, default_kwargs, passing_on
@@ -249,7 +247,7 @@ def split_attempts(env_id: str, kwargs: Mapping[str, Any]) -> tuple[int, Mapping
         return 1, kwargs
     if not env_id.startswith("pz/"):
         row = find(env_id)
-        if "attempts" in {*inspect.signature(_factory(row)).parameters, *_game_parameters(row)}:
+        if "attempts" in {*read_signature(_factory(row)).parameters, *_game_parameters(row)}:
             return 1, kwargs
     own = dict(kwargs)
     if (text := str(own.pop("attempts"))) not in map(str, range(1, MAX_ATTEMPTS + 1)):
@@ -280,7 +278,7 @@ def _make_game(
     defaults = {**row.kwargs, **split_kwargs(row, purpose)} if purpose else default_kwargs(row)
     chosen = {**defaults, **split_attempts(row.id, kwargs)[1]}
     make = _factory(row)
-    parameters = inspect.signature(make).parameters
+    parameters = read_signature(make).parameters
     if admissible_commands is not None and "admissible_commands" in parameters:
         chosen["admissible_commands"] = admissible_commands
     if all(item.kind is not item.VAR_KEYWORD for item in parameters.values()):
@@ -332,7 +330,7 @@ def _game_parameters(row: EnvRow) -> dict[str, inspect.Parameter]:
     """Return the parameters to which ``gymnasium.make`` passes a row's arguments on, if it does."""
     entry = gymnasium.spec(row.id.rpartition(":")[2]).entry_point if _is_registered(row) else None
     make = load_env_creator(entry) if isinstance(entry, str) else entry
-    return {} if make is None else dict(inspect.signature(make).parameters)
+    return {} if make is None else dict(read_signature(make).parameters)
 
 
 def _is_registered(row: EnvRow) -> bool:

@@ -5,8 +5,6 @@ The suite makes, plays and closes environments, one of them in another process, 
 behind. It needs no knowledge of any family: a table row or a factory is enough.
 """
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import json
@@ -731,7 +729,7 @@ def _children() -> set[int]:
         try:
             parent = int((folder / "stat").read_text().rpartition(")")[2].split()[1])
             helper = "resource_tracker" in (folder / "cmdline").read_text()
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             continue
         if parent == os.getpid() and not helper:
             found.add(int(folder.name))

@@ -6,9 +6,7 @@ error that pz raises on purpose is one line on standard error: exit 2 for wrong 
 
 from __future__ import annotations
 
-import atexit
 import contextlib
-import gc
 import json
 import sys
 import textwrap
@@ -25,7 +23,7 @@ import typer
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, DataError, PzError, require
 from pz_envs.foreign import _TOKEN_VARIABLE
-from pz_envs.platforms import count_cores
+from pz_envs.platforms import count_cores, skip_collection_at_exit
 
 if TYPE_CHECKING:
     from pz_envs.families import EnvRow
@@ -59,7 +57,7 @@ app.add_typer(data_app, name="data")
 
 def main() -> None:
     """Run the command line; the entry point of the ``pz-envs`` script."""
-    atexit.register(gc.freeze)  # else Python looks through all modules for garbage as it ends
+    skip_collection_at_exit()
     try:
         app(prog_name="pz-envs")
     except PzError as error:
@@ -277,7 +275,7 @@ def _parse_setting(text: str) -> tuple[str, Any]:
         raise ConfigError(f"--set {text}: it must look like KEY=VALUE")
     try:
         return key, json.loads(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return key, value
 
 

@@ -11,8 +11,6 @@ and of what they hold, so it is the same wherever the folder lies and however it
 files and compiled Python are no part of it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import glob

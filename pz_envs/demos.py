@@ -8,8 +8,6 @@ A demonstration can include mistakes and the way back. A wrong command is marked
 it is context and is not learned; the column ``mistakes`` has what the expert would have done.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator, Mapping
@@ -183,7 +181,7 @@ def _read(path: Path, env_id: str) -> tuple[set[str], int]:
         if any(row["env"] != env_id for row in rows) or last[: len(start)] != start[: len(last)]:
             raise ValueError
         told, seed = set(map(_told, rows)), max((row["seed"] + 1 for row in rows), default=0)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise DataError(f"{path} holds no demonstrations of {env_id}; give another --out") from None
     if last:
         os.truncate(path, len(data) - len(last))

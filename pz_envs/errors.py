@@ -3,8 +3,6 @@
 An error says what failed, the value it got, what is allowed, and the next command.
 """
 
-from __future__ import annotations
-
 import difflib
 import importlib
 import re

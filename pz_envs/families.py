@@ -5,8 +5,6 @@ is missing on a machine and how a chat model is told to play. ``pz_envs.catalog`
 Functions in a ``FAMILY`` import the engine when they are called, so that listing stays quick.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ They leave up to half a million objects and little garbage. Python would look th
 and again while they are imported.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 from collections.abc import Iterator

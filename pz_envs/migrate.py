@@ -3,8 +3,6 @@
 Every function is pure, and only the function that opens that kind of file calls it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

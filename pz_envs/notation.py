@@ -4,8 +4,6 @@ r"""Mathematics as people and models type it: layout taken off, signs turned int
 reader of LaTeX: ``√13``, ``sqrt(13)`` and ``\sqrt{13}`` become the same text.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -5,17 +5,13 @@ in the order of the fields, so a new field goes last and has a default. Results,
 change freely, and their pickles of another release are refused.
 """
 
-from __future__ import annotations
-
 import dataclasses
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_envs.errors import DataError
 
-_Class = TypeVar("_Class", bound=type)
 
-
-def unpickle_with_defaults(cls: _Class) -> _Class:
+def unpickle_with_defaults[Class: type](cls: Class) -> Class:
     """Give each field that a pickle of ``cls`` lacks its default."""
     cls.__setstate__ = _set_state  # type: ignore[attr-defined]
     return cls
@@ -30,7 +26,7 @@ def _set_state(self: Any, state: list[Any]) -> None:
         object.__setattr__(self, field.name, value)
 
 
-def pickle_by_names(cls: _Class) -> _Class:
+def pickle_by_names[Class: type](cls: Class) -> Class:
     """Pickle the fields of ``cls`` with their names, and refuse a pickle that has other ones."""
     cls.__getstate__ = _get_named_state  # type: ignore[method-assign, assignment]
     cls.__setstate__ = _set_named_state  # type: ignore[attr-defined]

@@ -110,7 +110,7 @@ class _Play:
         """Return the next line without blanks around it, or None at the end of the input."""
         try:
             line = input("> " if self._terminal else "").strip()
-        except (EOFError, KeyboardInterrupt):
+        except EOFError, KeyboardInterrupt:
             self._show("")
             return None
         if self._terminal:

@@ -10,8 +10,6 @@ process that dies or hangs, costs the episodes concerned (``truncated``, with
 ``pool_child`` is what runs in the processes. Messages are those of ``process_child``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -3,8 +3,6 @@
 It is apart from ``pool`` so that these processes do not import what only their parent needs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -6,8 +6,6 @@ follows a failure: that is for their users (``pool``, the runtimes, the runner).
 of them: an engine in a child process, so that one that hangs or crashes costs an episode only.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import os

@@ -7,8 +7,6 @@ process ends with its parent, however the parent ends: a thread watches the conn
 parent's process id, also while a call hangs in native code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import importlib.machinery

@@ -18,8 +18,6 @@ Without a tag or a box, a question's answer is the line that states it ("Answer:
 last line. The last line of a ``CutReply`` is unfinished working, and no answer.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container
 from typing import Literal, NamedTuple

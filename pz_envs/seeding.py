@@ -4,8 +4,6 @@ A stream is named by its parts, e.g. ``derive_seed(run_seed, "sampling", episode
 The same parts give the same stream in any process and on any platform.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import math

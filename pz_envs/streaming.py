@@ -4,8 +4,6 @@ The bytes go to a hidden ``.part`` file. It gets the file's name only when its s
 recorded one. A timeout, a broken connection and a busy server are retried. A wrong address is not.
 """
 
-from __future__ import annotations
-
 import errno
 import http.client
 import logging

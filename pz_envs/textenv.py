@@ -6,8 +6,6 @@ family means the same by every key. The same seed gives the same episode in any 
 limits are not the environment's business: the rollout loop or Gymnasium's TimeLimit sets them.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import math
@@ -359,7 +357,7 @@ class TextEnv(gymnasium.Env[str, str]):
         running, self._outcome = self._outcome, None
         try:
             self._check_options(options or {})
-        except (ConfigError, UserWarning):
+        except ConfigError, UserWarning:
             self._outcome = running
             raise
         seed = None if seed is None else int(seed)

@@ -7,8 +7,6 @@ folder. Python's own and installed modules always come first. ``importlib.import
 affected.
 """
 
-from __future__ import annotations
-
 import builtins
 import functools
 import hashlib

@@ -5,8 +5,6 @@ episodes are those of ``gymnasium.vector.SyncVectorEnv`` over the same environme
 number of processes; ``pool`` says what a failure costs.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping, Sequence
 from typing import Any

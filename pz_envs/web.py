@@ -5,8 +5,6 @@ Applications are written with Starlette, and uvicorn speaks HTTP. They come with
 pz's servers share: the token, the origin, and the size and nesting of a JSON body.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ipaddress
@@ -16,7 +14,7 @@ import socket
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import uvicorn
 from starlette.requests import ClientDisconnect, Request
@@ -30,8 +28,6 @@ LOOPBACK = "127.0.0.1"
 
 MAX_JSON_DEPTH = 64
 """How deeply the JSON of a request may be nested."""
-
-T = TypeVar("T")
 
 
 class RequestError(Exception):
@@ -206,7 +202,7 @@ def parse_json(text: str | bytes | bytearray) -> Any:
     raise RequestError(too_deep)
 
 
-async def run_in_thread(function: Callable[..., T], *arguments: Any, **named: Any) -> T:
+async def run_in_thread[T](function: Callable[..., T], *arguments: Any, **named: Any) -> T:
     """Return what ``function`` returns for the arguments, called in a thread of its own.
 
     The thread is a daemon: a call that takes minutes does not hold up the process's end, as the

@@ -59,6 +59,9 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.enable()
+    from pz_envs.platforms import skip_collection_at_exit
+
+    skip_collection_at_exit()
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -132,7 +132,7 @@ class Mock:
                 data = json.dumps(body)
                 headers = f"Content-Type: application/json\r\nContent-Length: {len(data)}"
                 writer.write(f"HTTP/1.1 {status} -\r\n{headers}\r\n\r\n{data}".encode())
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
 
 

@@ -8,8 +8,6 @@ led to before, or the known one with the most similar exits. Where a listed move
 same name and exits, as in a desert, the steps are counted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

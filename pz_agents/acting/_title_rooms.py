@@ -1,7 +1,5 @@
 """Names rooms by every title, for a policy with `old_rooms`, which knows them by those names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

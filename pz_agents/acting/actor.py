@@ -1,7 +1,5 @@
 """Actors: they read the positions of many episodes at once, and choose a command for each."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ They are written in held-out episodes only, after the choice is made. ``pz_bench
 reads them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

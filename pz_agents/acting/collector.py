@@ -5,8 +5,6 @@ how fast an environment is. An episode whose environment breaks or hangs is repo
 slot gets a new environment, and the other episodes go on.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math

@@ -4,8 +4,6 @@
 each alone. With several games these are means, and each game also has metrics under its own name.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A rule written by hand that scores commands: the control for what is learned on lists."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

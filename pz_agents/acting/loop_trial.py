@@ -7,8 +7,6 @@ few earn anything, and they end before the turn limit: then it has no loop to br
 overrule a right prior.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The origin of a replay segment: its game, its seed and the texts that a language model reads."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -6,8 +6,6 @@ only ``Search``. One with a warm start has ``WarmUp`` and then ``SearchAfterWarm
 ``priorzero/text/phases.py`` has two more, for a language model that the warm start teaches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from pz_agents.acting.actor import BaseActor

@@ -1,7 +1,5 @@
 """Finds a trained policy in a run's folder, and reads its settings and weights."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from pathlib import Path

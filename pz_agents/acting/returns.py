@@ -1,7 +1,5 @@
 """Which rewards a method learns from, and how returns are compared."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Brings the rewards of any game to a scale of about 1."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """What a search needs of an optional prior at its root. PriorZero supplies one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

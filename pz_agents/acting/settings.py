@@ -1,7 +1,5 @@
 """The settings that all methods share which choose from lists of commands."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import pydantic

@@ -3,8 +3,6 @@
 They hold what all of them share: the games, the counters and the list of phases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any

@@ -8,8 +8,6 @@ The archive holds no snapshot and touches no game. It learns from the notes that
 puts on episodes, and is stored and published as an algorithm's state is.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

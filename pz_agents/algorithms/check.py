@@ -5,8 +5,6 @@ by hand, to see what the credit rule and the state make of them. The loss is cal
 tensors, and its gradient with respect to the log-probs is examined. No network is loaded.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import tempfile

@@ -1,9 +1,6 @@
 """What a credit rule can use beside a step's episodes: the state, the step and the policy."""
 
-from __future__ import annotations
-
 import functools
-import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
@@ -15,6 +12,7 @@ from pz_agents.algorithms.rows import TrainRow, rows_of
 from pz_agents.errors import AlgorithmError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.types import Ids, LogProbs, Trajectory, shared_length
+from pz_envs._arguments import read_signature
 from pz_envs._records.splits import warn_once
 
 Hint = Callable[[Trajectory, int], str]
@@ -114,7 +112,7 @@ class CreditContext:
 def takes_context(credit: Callable[..., Any]) -> bool:
     """Return whether a credit rule requires a third argument."""
     try:
-        inspect.signature(credit).bind(None, None)
+        read_signature(credit).bind(None, None)
     except TypeError:
         return True
     return False

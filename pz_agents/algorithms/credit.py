@@ -9,8 +9,6 @@ policy sampled and no others, trajectory after trajectory, so that what follows 
 turn is the first token of the next. The same function over one entry a turn estimates by turns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -16,8 +16,6 @@ over. Every rollout is yielded and stored, and counts in the step's figures; the
 out what teaches nothing. Whether it does is judged by the reward before the punishment.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 from collections.abc import Iterator, Sequence

@@ -19,8 +19,6 @@ The program only writes down the teacher's prompts. ``credit`` loads the teacher
 however many workers play. It reads the student's prompt template, at temperature 1.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

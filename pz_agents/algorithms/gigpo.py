@@ -21,8 +21,6 @@ so that it goes wherever episodes go. Turns without one are told apart by their 
 The settings ``anchor_states=observations`` and ``advantages_over=turns`` give the authors' code.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Iterator, Sequence

@@ -13,8 +13,6 @@ A state is the environment's (``TextEnv.state_key``) together with the set of ob
 Without them, searching a room would change nothing and look useless.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable, Sequence
 from itertools import pairwise

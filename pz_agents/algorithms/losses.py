@@ -13,8 +13,6 @@ token's loss after clipping and get no gradient; what they mask still counts in 
 so that masking lowers the step instead of raising the rest.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -14,8 +14,6 @@ tokens of a row; the reference is the starting weights, or with beta 0 the weigh
 partial success ``alpha`` A, and the rest A. Published code has 3 and 1 for the former.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

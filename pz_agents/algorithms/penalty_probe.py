@@ -3,8 +3,6 @@
 In such a group the penalty is the only signal, as in the first steps of a run.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import replace

@@ -16,8 +16,6 @@ The critic is a network of its own with its own optimizer and takes its steps fi
 (``learner/critic.py``). A group may be one attempt: nothing is compared within groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Literal

@@ -21,8 +21,6 @@ term of their own, meta_weight mean_meta(-log pi). ``PRESETS`` holds what was pu
 settings (the default; the code's where the paper gives none), and those of two code bases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Literal

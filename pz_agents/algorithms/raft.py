@@ -14,8 +14,6 @@ LLM reasoning", 2025) puts the clipped ratio in place of the log-prob, with A = 
 The program marks rejected rollouts as such, so that the store tells them from accepted ones.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Sequence

@@ -9,8 +9,6 @@ The model samples every turn but those of a replay. Episodes keep the game's rew
 only a note, which ``add_bonuses`` pays out for the credit rule.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Follows and shortens routes in a game with snapshots and without chance. No model plays here."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ mask is True on sampled tokens and nowhere else; where only the turns from some 
 trained, it is those turns' tokens alone. A quoted reply counts as sampled, unless it is imitated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal, get_args
@@ -109,7 +107,7 @@ def rows_with(
 def _plain_advantages(trajectories: Sequence[Trajectory], numbers: ArrayLike) -> Advantages:
     try:
         values = np.asarray(numbers, np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         values = None
     if values is None or values.shape != (len(trajectories),):
         raise AlgorithmError(

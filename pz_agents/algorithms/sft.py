@@ -24,8 +24,6 @@ It needs an environment whose expert can go on after a mistake: a walkthrough (J
 ScienceWorld) teaches nothing more once the model has left it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, ClassVar

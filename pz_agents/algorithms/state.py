@@ -5,10 +5,7 @@ a copy of that folder. So a program cannot change the state, and a run with work
 resume plays as one without.
 """
 
-from __future__ import annotations
-
 import contextlib
-import inspect
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +15,7 @@ from pz_agents.config import Settings
 from pz_agents.errors import AlgorithmError
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.learning import copy_class_containers, list_missing_methods, load_copy
+from pz_envs._arguments import read_signature
 from pz_envs.errors import ConfigError
 
 
@@ -41,7 +39,7 @@ class StateFactory:
     def __init__(self, make: Callable[..., Any], options: Settings, seed: int = 0) -> None:
         self.name = f"the state {getattr(make, '__name__', '')}".strip()
         self._make, self._seed = make, seed
-        takes_options = "options" in inspect.signature(make).parameters
+        takes_options = "options" in read_signature(make).parameters
         self._arguments = {"options": options} if takes_options else {}
         self.blank = self._construct()
         if missing := list_missing_methods(self.blank):

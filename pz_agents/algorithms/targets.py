@@ -4,8 +4,6 @@ It is over the turn's commands, over a few tokens at each position, or over the 
 is kept as the teacher's hidden states, since its log-probs would take V numbers a token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

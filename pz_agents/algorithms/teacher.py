@@ -4,8 +4,6 @@
 an exact KL can be taken.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import replace

@@ -11,8 +11,6 @@ A run asks for this by its settings, which ``note_settings`` writes into each tu
 reach a built-in rule that a user's rule calls, whatever options the user's algorithm has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

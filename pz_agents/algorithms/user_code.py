@@ -7,7 +7,6 @@ on request only: an experiment may break a rule on purpose.
 from __future__ import annotations
 
 import functools
-import inspect
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -21,6 +20,7 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.config import Settings
 from pz_agents.errors import AlgorithmError
 from pz_agents.types import Trajectory
+from pz_envs._arguments import read_signature
 from pz_envs._records.splits import warn_once
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, did_you_mean
@@ -104,7 +104,7 @@ def guard_parts(algorithm: Algorithm, name: str) -> Algorithm:
 
 def _check_call(name: str, form: str, part: Any, *args: Any, **kwargs: Any) -> None:
     try:
-        inspect.signature(part).bind(*args, **kwargs)
+        read_signature(part).bind(*args, **kwargs)
     except TypeError as error:
         raise ConfigError(f"{name} needs a function {form}: {error}") from None
 
@@ -151,7 +151,7 @@ def _read_credit(
     for key, value in result[1].items():
         try:
             stats[_name_stat(name, credit, key)] = float(value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise AlgorithmError(
                 f"{name}: credit's stat `{key}` must be one number; got {value!r:.80}"
             ) from None

@@ -1,7 +1,5 @@
 """`blind-search`: the control for Countdown. It knows arithmetic, and nothing about the puzzle."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pz_agents.errors import AgentError

@@ -6,8 +6,6 @@ of Jericho's paper, the best episodes have a fixed share of every batch. Unlike 
 pz's hashed n-grams and are not read by a GRU.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar

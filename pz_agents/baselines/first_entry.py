@@ -1,7 +1,5 @@
 """`first`: the control for priors. A list of commands is sorted, so its order is a prior too."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

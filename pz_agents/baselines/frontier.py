@@ -1,7 +1,5 @@
 """The preset `frontier`: Go-Explore collects, and a world model imitates the best episodes."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from dataclasses import replace

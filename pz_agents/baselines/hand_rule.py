@@ -8,8 +8,6 @@ A shared word is one of the command's that is also in the instruction. PriorZero
 ``hand-rule`` has the same rule and weights.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np
@@ -64,9 +62,10 @@ class HandRuleAgent(ZeroShot):
         ]
         candidates = ([reply.token_ids for reply in listed] for listed in replies)
         scores = score_batch(self.model, list(zip(prompts, candidates, strict=True)))
+        sums = ([float(values.sum()) for values in scored] for scored in scores)
         return [
-            self._take(turn, prompt, listed[self._pick(turn, [values.sum() for values in scored])])
-            for turn, prompt, listed, scored in zip(turns, prompts, replies, scores, strict=True)
+            self._take(turn, prompt, listed[self._pick(turn, log_probs)])
+            for turn, prompt, listed, log_probs in zip(turns, prompts, replies, sums, strict=True)
         ]
 
     def _pick(self, turn: Turn, log_probs: Sequence[float]) -> int:

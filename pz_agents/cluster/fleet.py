@@ -6,8 +6,6 @@ twice. Neither the cuts nor the failures change the episodes, apart from the rou
 matrix products. The fleet has no thread of its own: it is polled while the caller waits for it.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math

@@ -4,8 +4,6 @@ Nodes for workers need all of these. Nodes that fit only engines or learner rank
 models. Each worker also compares its data with the main process's when it starts, on any runtime.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Groups tensors into packets of bounded size, to send or save them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from torch import Tensor

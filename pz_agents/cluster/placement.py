@@ -6,8 +6,6 @@ the first rank's GPU, or learns on it itself; that place is reserved first. On o
 cluster, the GPUs go in order to the ranks and then to the engines.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Mapping

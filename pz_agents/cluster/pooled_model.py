@@ -5,8 +5,6 @@ an episode stays with its prefix cache. Requests to an engine that dies are repe
 replacement, with the same seeds. One thread asks at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading

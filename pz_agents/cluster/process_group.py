@@ -4,8 +4,6 @@ A ``Group`` belongs to its object alone and is not torch's default group. It use
 for processes that share a GPU, and NCCL when each process has a GPU of its own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Gives workers the games that the run's own process has registered with Gymnasium."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import gymnasium

@@ -6,8 +6,6 @@ ends. A process that cannot open the file is on another machine. One that starts
 through ``/proc``, by another process's descriptor.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import mmap

@@ -1,7 +1,5 @@
 """Sends weights that the run's own process holds to the engines."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The base class of worker processes, which play tasks with a model of their own or an engine."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The commands ``pz-agents check`` and ``pz-agents init algorithm``. It imports nothing slow."""
 
-from __future__ import annotations
-
 import shlex
 import traceback
 import warnings

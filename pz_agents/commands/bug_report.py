@@ -3,8 +3,6 @@
 Paths, addresses, the names of the host and the user, and keys from the environment are taken out.
 """
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import os

@@ -5,8 +5,6 @@ driver or library may crash or hang. The logs of a trial that fails are kept, an
 them. Nothing is downloaded and nothing is sent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import logging

@@ -4,8 +4,6 @@ Each takes a folder of its own, and returns what it did or raises why it could n
 the same code runs on the CPU.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What ``pz-agents agents`` prints: each agent and algorithm with one line about it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from pz_agents.algorithms import ALGORITHMS

@@ -1,7 +1,5 @@
 """What the commands of ``pz-agents`` share. It imports nothing slow."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import sys

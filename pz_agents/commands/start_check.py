@@ -1,7 +1,5 @@
 """Says whether a run may start. ``train``, ``plan`` and a matrix all ask here, before any work."""
 
-from __future__ import annotations
-
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.algorithms import find_trainer
 from pz_agents.training.settings import RunSettings, TrainSettings

@@ -4,8 +4,6 @@ Such a run has hundreds of short steps whose figures differ mostly by noise. The
 that changed something. The log and ``metrics.jsonl`` have all steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 _MEMORY, _VALIDATION = "train/memory", "validation/"

@@ -1,7 +1,5 @@
 """What ``pz-agents train`` shows: lines of steps, progress within a step, and the verdict."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import time

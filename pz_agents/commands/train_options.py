@@ -3,8 +3,6 @@
 Settings come from presets, then from ``--config``, then from other options, then from ``--set``.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path

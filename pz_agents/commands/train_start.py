@@ -1,7 +1,5 @@
 """What the command ``train`` and ``pz_agents.train`` both do before a run starts."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping

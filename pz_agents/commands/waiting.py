@@ -1,7 +1,5 @@
 """Shows in a terminal what a command is busy with. It imports nothing slow."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

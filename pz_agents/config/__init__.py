@@ -1,14 +1,12 @@
 """User configuration: frozen pydantic models that refuse unknown keys by naming the nearest one."""
 
-from __future__ import annotations
-
 import difflib
 import functools
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import pydantic
 
@@ -82,9 +80,6 @@ def _union_members(annotation: Any) -> list[Any]:
     return [] if annotation is NoneType else [annotation]
 
 
-AnySettings = TypeVar("AnySettings", bound=Settings)
-
-
 def _check_episodes(value: object) -> object:
     if value == "all" or (type(value) is int and value >= 0):
         return value
@@ -95,7 +90,7 @@ EpisodeCount = Annotated[int | Literal["all"], pydantic.PlainValidator(_check_ep
 """How many episodes to evaluate; `all` plays each task of a finite set once."""
 
 
-def parse_settings(
+def parse_settings[AnySettings: Settings](
     kind: type[AnySettings], values: Mapping[str, Any], source: str, context: Any = None
 ) -> AnySettings:
     """Check ``values`` against ``kind``.

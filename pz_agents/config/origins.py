@@ -4,8 +4,6 @@ A setting is addressed by its path: ``("learner", "learning_rate")``, or ``("dat
 "split")`` for an entry of a list. ``pz_agents.settings`` has the order of the sources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Literal, NamedTuple
 

@@ -4,8 +4,6 @@ Numba's own ``cache=True`` keeps the old code of an edited helper, and raises at
 Only ``kernel_cache.py`` imports this module, and does without it if numba has changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import importlib

@@ -9,8 +9,6 @@ A tile is 16 x 16 int32, each of which holds four bytes of one vector. So one st
 pairs of 16 vectors, as a tile of high bytes and a tile of low bytes. No bounds are checked.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Says whether this process is compiling a kernel, to those that do not import numba."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

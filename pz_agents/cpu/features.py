@@ -3,8 +3,6 @@
 The answers come from the instruction set, never from timing, so a machine always computes alike.
 """
 
-from __future__ import annotations
-
 import torch
 
 

@@ -15,8 +15,6 @@ panels of 16 vectors, [panels, pairs, 16], which is the order in which the inner
 A CPU with matrix instructions keeps each panel as the tiles of ``amx``, with the same results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 
@@ -124,7 +122,7 @@ class FrozenLinear:
 
     def __call__(self, rows: torch.Tensor) -> torch.Tensor:
         """Return [M, O] of float32 rows [M, I], with the gradient of the rows."""
-        out: torch.Tensor = _FrozenProduct.apply(rows, self)  # type: ignore[no-untyped-call]
+        out: torch.Tensor = _FrozenProduct.apply(rows, self)
         return out
 
     def backward(self, gradient: torch.Tensor) -> torch.Tensor:

@@ -8,22 +8,18 @@ kernel is compiled anew, with one warning. Of processes that need a kernel at on
 it and the others wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeVar, cast
+from typing import cast
 
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import require
 
 numba = require("numba", "pz-agents[search]")
 
-_Function = TypeVar("_Function", bound=Callable[..., object])
 
-
-def compile_kernel(
+def compile_kernel[Function: Callable[..., object]](
     *fastmath: str, nogil: bool = True, is_helper: bool = False
-) -> Callable[[_Function], _Function]:
+) -> Callable[[Function], Function]:
     """Return numba's decorator, with a cache on disk and these fast-math flags.
 
     Only other kernels may call one that ``is_helper``. It gets no entry for Python, and no further
@@ -33,7 +29,7 @@ def compile_kernel(
     longer than most kernels, and ``np.zeros`` three times as long as ``np.empty``.
     """
 
-    def decorate(function: _Function) -> _Function:
+    def decorate(function: Function) -> Function:
         kernel = numba.njit(
             nogil=nogil,
             error_model="numpy",
@@ -45,13 +41,13 @@ def compile_kernel(
             from pz_agents.cpu._numba_cache import attach_cache
 
             attach_cache(kernel, function, is_helper)
-        except (RuntimeError, OSError):  # no folder for the cache can be written
+        except RuntimeError, OSError:  # no folder for the cache can be written
             pass
         except (ImportError, AttributeError, TypeError) as error:  # numba's internals have changed
             warn_once(
                 f"pz's cache of kernels does not work with numba {numba.__version__} ({error}), so "
                 "every process compiles them. `pip check` says whether pz supports this version"
             )
-        return cast(_Function, kernel)
+        return cast(Function, kernel)
 
     return decorate

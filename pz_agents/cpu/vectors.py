@@ -5,8 +5,6 @@ LLVM's, so they compile for any CPU. Memory is given as a contiguous array or as
 offset counts numbers. No bounds are checked.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

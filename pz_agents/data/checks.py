@@ -3,8 +3,6 @@
 The result names the rows that are skipped or cut, with the reason. No weights are loaded.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import NamedTuple
 

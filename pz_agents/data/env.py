@@ -4,8 +4,6 @@
 ``DataEnv`` plays the mixture of a training run, in that run's order. Both ask in the same words.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

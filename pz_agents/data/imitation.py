@@ -1,7 +1,5 @@
 """Rows of a mixture as episodes to imitate, and a model's loss on held-out ones."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Alpaca, prompt and completion, question and answer, verl's and Open-Reasoner-Zer
 can be read both ways. A question with its answer is a chat of one turn, and the reverse.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Writes rows that a script holds in memory to a file, which every process of a run can read."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -6,8 +6,6 @@ on the seed, the epoch and the file's number in the list. A resumed run therefor
 exact next row without anything being saved.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Says which rows of a user's file an evaluation scores, and if training may have seen them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple

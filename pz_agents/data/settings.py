@@ -1,7 +1,5 @@
 """The settings of one data set in ``datasets``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Any, Literal

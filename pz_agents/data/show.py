@@ -1,7 +1,5 @@
 """Shows rows of a data set as a model will see them, with the trained tokens marked."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Time and memory grow linearly with the rows. Each row is kept as compact bytes a
 when it is drawn, which takes about a quarter of the memory that Python's objects would.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import pickle

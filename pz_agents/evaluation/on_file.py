@@ -4,8 +4,6 @@ A policy of an earlier release has no list of its trained tasks. Its run's setti
 has seen the rows that are scored.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 Nothing here loads weights.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field

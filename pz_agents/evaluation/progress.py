@@ -1,7 +1,5 @@
 """Tells on standard error how far an evaluation is, and early that replies never end."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """``pz_agents.evaluate``: a stored run plays as its verdict did."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

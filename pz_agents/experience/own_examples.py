@@ -4,8 +4,6 @@ It is the baseline for agents that learn with frozen weights. The idea is that o
 arXiv 2505.00234, without their curation, and with words in place of embeddings.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

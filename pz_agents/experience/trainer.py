@@ -10,8 +10,6 @@ but only after the last step, so that none can reach the saved agent. Where the 
 a memory, its first and its last state each play them in a new process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """Plays training episodes by the graph: return to a recorded state, then explore."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

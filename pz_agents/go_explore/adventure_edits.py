@@ -1,7 +1,5 @@
 """Edited paths under `adventure_rules`: they change less, and are planned anew where they fail."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

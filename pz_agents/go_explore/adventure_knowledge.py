@@ -1,7 +1,5 @@
 """What `adventure_rules` learn from a run's turns, beside the map: doors, treasures and ballast."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter, defaultdict

@@ -6,8 +6,6 @@
 - Where the load is limited, half of the episodes drop their ballast and look at the places again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import numpy as np

@@ -7,8 +7,6 @@ Reanalyze: a reward that was found once reaches every state that is known to lea
     V(s)    = max_a Q(s, a)
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

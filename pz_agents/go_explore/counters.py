@@ -6,8 +6,6 @@ different commands in the same place have given it the same value. A number that
 places apart stays, since then it is the place.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections import Counter, defaultdict

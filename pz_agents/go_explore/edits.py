@@ -4,8 +4,6 @@ A path is reduced to its key moves, and the walks between them are planned anew 
 result is a guess. It replaces a recorded path only after an episode has played it and done better.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import math
@@ -83,7 +81,7 @@ class Editor:
         # Some games add the points a turn late.
         early = [turn - 1 for turn in paying if _stays(path[turn - 1]) and random.random() < 0.5]
         keys = list(self._keys(path, {*paying, *early, *range(fixed + 1)}))
-        kept, most = [key for key in keys if key.is_needed], random.choice(_DETOURS)
+        kept, most = [key for key in keys if key.is_needed], int(random.choice(_DETOURS))
         most = most if keeps_rewards else 0
         at = 0
         for key in keys:

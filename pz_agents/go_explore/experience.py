@@ -1,7 +1,5 @@
 """What a run has learned of a game's places and commands from the turns that it played."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from pz_agents.go_explore.novelty import WAYS_BACK, Novelty, gets_rid, kinds_of

@@ -1,7 +1,5 @@
 """Plays one training episode by the graph: back to a goal, and on from there."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ value and policy targets, and the best episodes to imitate. The graph is no part
 evaluation, the search in the learned model chooses every command, or every one up to a stop score.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from functools import partial

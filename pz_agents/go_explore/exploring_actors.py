@@ -1,7 +1,5 @@
 """The actors of the preset `exploring`. Both only supply numbers to the search's root."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ A policy keeps only those that its best paths play: its network has learned litt
 It never searches for more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 One wrong command can lose all later rewards, so the worst turn matters, and not the mean loss.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ proportion to ``(novelty * p_arrive / ((10 + depth) * sqrt(arrivals) * rank ** 1
 ``rank`` counts the higher scores, each by the best chance of arriving at it.
 """
 
-from __future__ import annotations
-
 import itertools
 from typing import NamedTuple
 

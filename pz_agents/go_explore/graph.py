@@ -5,8 +5,6 @@ language model's advice on them, and the searches for missing commands, so a che
 these.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence

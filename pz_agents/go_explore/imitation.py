@@ -1,7 +1,5 @@
 """Behaviour cloning: turns a graph's best episodes into segments with their commands as targets."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The base of the presets that keep a graph of each game beside a latent world model."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from pathlib import Path

@@ -6,8 +6,6 @@ finds much that leads nowhere. So rooms are searched only while the best score h
 then offered in its room wherever it has an effect.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter, defaultdict

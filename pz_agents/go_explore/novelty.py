@@ -6,8 +6,6 @@ to three nested groups: its verb, its form with any known thing, and its text. W
 ``(k + 2 p) / (n + 2)``.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

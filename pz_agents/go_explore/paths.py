@@ -1,7 +1,5 @@
 """Replays a recorded path in a game that may not answer as it did before."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What is known of a place, and of each command there."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 _DOUBT = 0.3

@@ -5,8 +5,6 @@ as in model predictive control: a recorded loop of two turns that has never lost
 imitates this ending like the rest of the episode.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """A state of a game, and what its list of commands tells about the player and the place."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections import Counter

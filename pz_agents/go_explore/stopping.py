@@ -5,8 +5,6 @@ to stop. So the actor ends the episode. Its last command is the family's ``stop_
 keeps the score also in a user's own loop that sends every action's text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 

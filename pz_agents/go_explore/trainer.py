@@ -5,8 +5,6 @@ fails; in games that cannot be stopped it goes on at random. So it shows how muc
 memory alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar

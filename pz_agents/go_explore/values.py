@@ -5,8 +5,6 @@ other episodes and not yet in this one, or if it leads towards such a command. I
 proportion to ``share * (value * safety / sqrt(1 + repeats)) ** 3``.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The states that episodes have passed, each linked to the one before it."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from typing import Literal

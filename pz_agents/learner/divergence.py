@@ -7,8 +7,6 @@ y runs over what ``algorithms/targets.py`` has for a turn: its commands, or the 
 position. Learner ranks have no teacher, so they get a vocabulary's likeliest tokens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Judges how far the sampler's log-probs were from the learner's, and names the likely cause."""
 
-from __future__ import annotations
-
 import logging
 
 import torch

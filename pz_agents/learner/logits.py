@@ -1,7 +1,5 @@
 """Turns hidden states into log-probs of sampled tokens, with few logits in memory at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

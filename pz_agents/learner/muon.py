@@ -4,8 +4,6 @@ torch's Muon orthogonalizes each update in bfloat16. A CPU without instructions 
 emulates it, and then spends most of the training there. Such a CPU gets the same rule in float32.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any

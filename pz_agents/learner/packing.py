@@ -1,7 +1,5 @@
 """Training rows as bytes, for learner ranks: all that networks and losses need of them."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ their weights to the engines (``weight_sender.py``) and write their own checkpoi
 rank is lost, all are ended, and the run goes on from a checkpoint with new ones.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import signal

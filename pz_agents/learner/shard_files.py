@@ -5,8 +5,6 @@ tensor is its shards joined along the first dimension, so any number of ranks ca
 that lie directly in the folder hold whole tensors, as in release bd5dc47.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path

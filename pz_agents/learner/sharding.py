@@ -6,8 +6,6 @@ therefore make the same passes in the same order. Gradients are added up over th
 averaged: losses are divided by what the whole update holds.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any

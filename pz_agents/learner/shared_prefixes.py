@@ -1,7 +1,5 @@
 """Micro-batches of rows that are read as one trie: rows that begin alike go together."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Saves and restores an updater: trained weights, AdamW's moments and counters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What an updater needs of the learner ranks. ``ranks.Team`` implements it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol

@@ -7,8 +7,6 @@ commands. Unlike that of an entropy bonus, its gradient does not vanish as pi(y)
 command dies out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -8,8 +8,6 @@ Stale tokens are those that earlier weights sampled, as in a replay. Their ratio
 that they were sampled with, and they say nothing about the sampler's precision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -19,7 +19,7 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 import torch
@@ -45,8 +45,6 @@ if TYPE_CHECKING:
 
 MOST_SKIPS = 5
 """So many non-finite updates in a row end the run."""
-
-Result = TypeVar("Result")
 
 
 _logger = logging.getLogger(__name__)
@@ -215,7 +213,7 @@ class Updater(Batcher, UpdaterState):
         step.updates += 1
         return torch.as_tensor(self._sums["loss"], dtype=torch.float32, device=self.device)
 
-    def run(self, network: Any, compute: Callable[[], Result]) -> Result:
+    def run[Result](self, network: Any, compute: Callable[[], Result]) -> Result:
         """Return ``compute()``, one pass through ``network``; a rank gathers its weights for it."""
         return cast(Result, self.shards.run(network, compute)) if self.shards else compute()
 

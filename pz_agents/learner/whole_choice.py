@@ -9,8 +9,6 @@ log of the share of pi that the commands beginning with it have, among the comma
 the tokens before it. These add up to log pi(c), and the gradient reaches every command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """What the memory plan needs to know of a run, whatever its algorithm."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

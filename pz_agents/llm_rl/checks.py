@@ -1,7 +1,5 @@
 """Checks the settings of a language-model run before any model is loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Literal

@@ -5,8 +5,6 @@ and ``pz_agents.train`` do this. Nobody asked for that engine, so a run goes on 
 fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import gc
@@ -14,7 +12,7 @@ import importlib.util
 import logging
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pz_agents.algorithms import imitates
 from pz_agents.config.origins import ABSENT, DEFAULT, MACHINE
@@ -22,7 +20,7 @@ from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelErr
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
 from pz_agents.settings.layouts import COUNTS, ENGINE_SHARES, PLACEMENT, fits_vllm
-from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings, change_values
+from pz_agents.training.settings import RunSettings, TrainSettings, change_values
 from pz_envs.errors import PzError
 
 LEAST_PARAMETERS = 5e7
@@ -31,12 +29,13 @@ LEAST_PARAMETERS = 5e7
 _SHARES = (None, 0.6, 0.25)
 """The values of ``engine_memory`` that are tried; the first with most room in the caches wins."""
 
-_Train = TypeVar("_Train", bound=Callable[..., Path])
 
 _logger = logging.getLogger(__name__)
 
 
-def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -> SomeSettings:
+def add_default_engine[SomeSettings: RunSettings](
+    settings: SomeSettings, machine: Machine | None = None
+) -> SomeSettings:
     """Return ``settings`` with one engine that shares the learner's GPU, where that can work.
 
     vLLM's build for GPUs must be installed, and engine and learner must fit the memory plan of
@@ -121,7 +120,7 @@ def remove_layout(settings: Any) -> Any:
     return change_values(settings, dict.fromkeys(paths, ABSENT), dict.fromkeys(paths, DEFAULT))
 
 
-def survive_default_engine(train: _Train) -> _Train:
+def survive_default_engine[Train: Callable[..., Path]](train: Train) -> Train:
     """Return ``train(settings, folder, resume=...)``, going on without a default engine that fails.
 
     The run's own process then samples with transformers, from the last checkpoint on.
@@ -144,7 +143,7 @@ def survive_default_engine(train: _Train) -> _Train:
         gc.collect()  # the first attempt's model
         return train(alone, folder, **{**options, "resume": "auto"})
 
-    return cast(_Train, run)
+    return cast(Train, run)
 
 
 def _remove_added_engines(settings: RunSettings) -> RunSettings | None:

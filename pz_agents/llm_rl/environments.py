@@ -1,7 +1,5 @@
 """The environments of a language-model run, and how its tasks are dealt to them."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The metrics of a training step's episodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@
 supplies the loop, the callbacks and the trackers. The step itself is in ``trainer.py``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import math

@@ -4,8 +4,6 @@ The model is built once, in the run's folder. So workers, an explorer and a resu
 same tokenizer, even after the game's texts were edited.
 """
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 from pathlib import Path

@@ -5,8 +5,6 @@ downloaded: the model has random weights, and the sizes of Qwen2.5-0.5B where a 
 them. Without a GPU the same code runs on the CPU.
 """
 
-from __future__ import annotations
-
 import gc
 import shutil
 import time
@@ -238,7 +236,7 @@ def _train(folder: Path, **layout: Any) -> str:
 
 
 def _make_learner(model: str) -> PolicyUpdater:
-    sizes = {"groups_per_step": _ROWS, "max_tokens_per_microbatch": _ROWS * _ROW_TOKENS}
+    sizes: Any = {"groups_per_step": _ROWS, "max_tokens_per_microbatch": _ROWS * _ROW_TOKENS}
     policy: Any = load_model(model)
     return policy_and_critic(TrainSettings(**_RUN | sizes, model=model), policy)[0]
 

@@ -1,7 +1,5 @@
 """Loads the models that a language-model run samples from and trains."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from pz_agents.data.env import env_row

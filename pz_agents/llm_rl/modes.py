@@ -5,8 +5,6 @@ An explorer and a trainer may be two commands that share a folder. Episodes go t
 The setting ``batches_ahead`` says how far the explorer plays ahead; at 0 the two take turns.
 """
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import io

@@ -102,7 +102,7 @@ def load_published(
             model.load_state(torch.load(path, weights_only=True, map_location="cpu"))
         if state:
             state.read(latest.folder)
-    except (FileNotFoundError, ModelError):
+    except FileNotFoundError, ModelError:
         if checkpoint.problems(latest.folder):  # newer weights replaced them meanwhile
             return False
         raise

@@ -6,8 +6,6 @@ rollout program, and taken as far as training rows and advantages. ``stand_in.py
 replies, and ``rehearsal_checks.py`` judges the episodes. Runs that play alike share their episodes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import importlib.util

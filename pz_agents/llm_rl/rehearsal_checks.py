@@ -1,7 +1,5 @@
 """Measures the episodes of a rehearsal, and names what would waste the real run."""
 
-from __future__ import annotations
-
 import math
 import shlex
 import statistics

@@ -1,7 +1,5 @@
 """What a rehearsal found, as data and as text."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace

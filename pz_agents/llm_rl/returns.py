@@ -1,7 +1,5 @@
 """Joins ``return_to_states`` to a run: its archive, its play, its bonus and its stop score."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

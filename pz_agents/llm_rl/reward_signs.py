@@ -1,7 +1,5 @@
 """Notices rewards that are missing: from a reward function, or from an environment that scores."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -7,8 +7,6 @@ last turn. A program that chooses by reward while it plays (dapo's refills, raft
 by the environment's.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence
@@ -35,6 +33,7 @@ from pz_agents.sdk.tools import ENVIRONMENT
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
+from pz_envs._arguments import read_signature
 from pz_envs._records.columns import normalize_name
 
 _NO_ENVIRONMENTS = (
@@ -194,7 +193,7 @@ def call_rewards(function: Callable[..., Any], given: Mapping[str, Any]) -> list
     """
     count = len(given["completions"])
     name = getattr(function, "__name__", repr(function))
-    parameters = inspect.signature(function).parameters.values()
+    parameters = read_signature(function).parameters.values()
     if not any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters):
         names = {parameter.name for parameter in parameters}
         given = {key: value for key, value in given.items() if key in names}
@@ -211,7 +210,7 @@ def call_rewards(function: Callable[..., Any], given: Mapping[str, Any]) -> list
     try:
         if isinstance(values, Sequence) and not isinstance(values, str) and len(values) == count:
             return [_read_reward(value) for value in values]
-    except (TypeError, ValueError, RuntimeError):  # the last is torch's, for several numbers
+    except TypeError, ValueError, RuntimeError:  # the last is torch's, for several numbers
         pass
     raise AgentError(
         f"the reward function {name} must return {count} numbers, one a completion; got "

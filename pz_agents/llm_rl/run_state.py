@@ -4,8 +4,6 @@ Each of the two is a folder that its ``save`` wrote. The run's process lets them
 Their files go into each checkpoint, and with the weights to every process that plays.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shutil

@@ -4,8 +4,6 @@ The attempts at a task take turns in four roles, so that a group has wins, parti
 losses. A retry is the expert's. A free reply is padded with a thought to its assumed length.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, fields

@@ -1,7 +1,5 @@
 """Translates TRL's ``GRPOConfig`` and peft's ``LoraConfig`` into the settings of a run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 An argument at TRL's default leaves the algorithm's own default, such as DAPO's higher clip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

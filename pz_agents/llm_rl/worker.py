@@ -1,7 +1,5 @@
 """The worker process that plays the tasks of a language-model run."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -7,8 +7,6 @@ Arguments of the chat template follow a question mark: ``Qwen/Qwen3-8B?enable_th
 Importing this package imports neither torch nor transformers; loading a model does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -5,8 +5,6 @@ Whole: the softmax over the sequences' summed log-probs. Either way, the log-pro
 tokens add up to that of the reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Literal
 

@@ -4,8 +4,6 @@
 ``KINDS`` are.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Protocol
 

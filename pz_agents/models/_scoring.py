@@ -1,7 +1,5 @@
 """Scoring of many prefixes in one call, for any language model."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pz_agents.models.protocol import LanguageModel

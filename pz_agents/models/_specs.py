@@ -1,13 +1,11 @@
 """Reads a model's spec: its kind, its options, and the folder that has its weights."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
-from pz_agents.config import AnySettings, parse_settings
+from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models._recipes import find_recipe_model
 from pz_agents.models.chat.template_arguments import separate_options, split_arguments
@@ -91,7 +89,9 @@ NAMED = ("tiny", *PRETRAINED, "smollm2", *TAUGHT_PRIORS)
 """Models that go by a name of their own."""
 
 
-def parse_name(spec: str, options: type[AnySettings]) -> tuple[str, AnySettings]:
+def parse_name[AnySettings: Settings](
+    spec: str, options: type[AnySettings]
+) -> tuple[str, AnySettings]:
     """Return what ``KIND:NAME?option=value&option=value`` names, and its options.
 
     Behind ``vllm:`` the name keeps the arguments that are for the chat template.

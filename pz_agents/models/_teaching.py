@@ -7,8 +7,6 @@ left out silently: what the template cannot write is refused, and what does not 
 Only a tokenizer and its template are needed, no weights.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

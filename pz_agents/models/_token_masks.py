@@ -5,8 +5,6 @@ banned. Most masks take under a kilobyte, and equal ones share one object. A lea
 needs neither the tokenizer nor the llguidance version that sampled.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Iterable, Mapping, Sequence

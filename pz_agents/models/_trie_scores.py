@@ -9,8 +9,6 @@ the vocabulary head runs once for each node that predicts something. There are t
    Its memory is bounded too, but it reads a prompt again for each candidate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple

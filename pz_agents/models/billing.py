@@ -1,7 +1,5 @@
 """Says what a request to an API model may cost at its worst, and bills what it did cost."""
 
-from __future__ import annotations
-
 from pz_agents.models.metering import Meter
 from pz_agents.models.prices import KnownModel, Price, Spending
 from pz_agents.models.protocol import Usage

@@ -1,7 +1,5 @@
 """Which tasks the bundled models cannot read. They know only the words that they were taught."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

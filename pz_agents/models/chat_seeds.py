@@ -1,7 +1,5 @@
 """The seeds of ``model.chat``: each call in a turn gets its own, so equal prompts are resampled."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import itertools

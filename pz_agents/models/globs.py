@@ -1,7 +1,5 @@
 """Chooses among the globs by which users give prices and roles to models."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterable

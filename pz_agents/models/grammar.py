@@ -5,8 +5,6 @@ token among those that the grammar allows, and returns these token masks with th
 learner renormalizes over the same masks.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

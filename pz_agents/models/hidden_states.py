@@ -1,7 +1,5 @@
 """Hidden states of scored candidates: an optional part of the model protocol."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 

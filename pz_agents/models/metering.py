@@ -1,7 +1,5 @@
 """Counts what the requests to an API model take, and lets their payer decide on each one."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -5,8 +5,6 @@ data of ``genai-prices``. There a vendor is known by its URL. At any other URL, 
 open weights is known: such a server must be a gateway to its vendor.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math

@@ -6,7 +6,6 @@ file of its own, and a row in ``KINDS`` (``pz_agents/models/_specs.py``).
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -22,6 +21,7 @@ from pz_agents.models.chat_seeds import draw_chat_seed
 from pz_agents.models.grammar import Grammar, check_grammar
 from pz_agents.models.stop_texts import StopRule
 from pz_agents.types import Finish, Ids, LogProbs, Sample
+from pz_envs._arguments import read_signature
 from pz_envs._thoughts import drop_thoughts
 from pz_envs.pickles import unpickle_with_defaults
 from pz_envs.replies import CutReply
@@ -220,7 +220,7 @@ def render_with_tools(model: LanguageModel, messages: Sequence[Message], tools: 
     if not tools:
         return model.render(messages)
     render: Callable[..., Ids] = model.render
-    if "tools" not in inspect.signature(render).parameters:
+    if "tools" not in read_signature(render).parameters:
         raise ModelError(f"{model.name} cannot be offered tools: its `render` takes no `tools`")
     return render(messages, tools=tools)
 

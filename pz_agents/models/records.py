@@ -6,8 +6,6 @@ collects: the episode loop, which keeps it in the step's notes. ``rollout/reques
 A local model changes nothing in a request, so its ``Sample`` says all of this.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import threading

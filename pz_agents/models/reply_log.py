@@ -1,7 +1,5 @@
 """Logs the replies of an API model, so that work that was cut short is not paid for twice."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json
@@ -11,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, fields
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -21,7 +19,6 @@ from pz_agents.models.prices import Spending
 from pz_agents.models.protocol import Completion, GenerateRequest, Usage
 from pz_agents.models.transport import NEUTRAL_OPTIONS
 
-T = TypeVar("T")
 Replies = dict[str, list[Any]]
 
 TRANSPORT_OPTIONS = {*NEUTRAL_OPTIONS, "context"}
@@ -68,7 +65,7 @@ class LoggingMeter(Meter):
         text = json.dumps([self._prefix, key], sort_keys=True)
         return self._replay(hashlib.sha256(text.encode()).hexdigest(), ask, Answered._asdict)
 
-    def _replay(self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
+    def _replay[T](self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
         with contextlib.suppress(IndexError):
             logged: T = self._logged.get(key, []).pop(0)
             return logged

@@ -6,8 +6,6 @@ left, one reservation serves many requests, since each needs a lock that all pro
 One request may always go while anything is left. So a limit is passed by at most that one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

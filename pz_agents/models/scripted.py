@@ -5,8 +5,6 @@ that nothing is ever out of vocabulary; every token has the same log-prob, in ``
 ``score``. All else is the whole contract: terminators, lengths, context, versions, errors.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 A model's size is read from its folder or its name; no weights are downloaded or loaded.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -63,7 +61,7 @@ def _estimate_parameters(model: str) -> float:
             width, layers = config["hidden_size"], config["num_hidden_layers"]
             inner = config.get("intermediate_size") or 4 * width
             return float(width * (layers * (3 * width + 3 * inner) + config["vocab_size"]))
-        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+        except OSError, ValueError, KeyError, TypeError, AttributeError:
             continue
     if path.is_dir():
         return 0.0

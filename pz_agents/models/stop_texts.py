@@ -4,8 +4,6 @@ A stop text holds for the answer: it does not end a thought, and white space doe
 that has not begun. Only a stop text with a thought's tag in it, such as ``</think>``, holds there.
 """
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

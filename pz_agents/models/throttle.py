@@ -7,8 +7,6 @@ queues (Little's law), and the limit is halved. A refusal lowers it to what the 
 Otherwise it grows, as long as it is used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -4,8 +4,6 @@ Specs that differ only in these name the same model: for stored cells, for a res
 table. Ids and stored settings keep a spec as it was written, so they are compared through here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -8,8 +8,6 @@ game the kept graph explores, and a held-out episode follows the best known rout
 recur it explores too, and a held-out episode follows it wherever it knows a win.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -289,7 +287,8 @@ class PlannerActor(PriorActor):
         is_known = not profile.remembers or (profile.situation and tuning.count_tries)
         penalty = tuning.repeat_penalty if is_known else tuning.repeat_penalty_with_memory
         scores -= self._penalize(play, commands, penalty)
-        return scores + (0.0 if opinion.scores is None else opinion.scores)
+        total: Floats = scores + (0.0 if opinion.scores is None else opinion.scores)
+        return total
 
     def _penalize(self, play: Play, commands: Sequence[str], per_repeat: float) -> Floats:
         """Return [A] the penalties. In a game of costs, a repeat needs no gain to be right."""
@@ -300,8 +299,9 @@ class PlannerActor(PriorActor):
             repeats = [tries.get(command, 0) for command in commands]
         is_refused = np.array([command in play.refused for command in commands])
         has_costs = profile.is_dense and profile.lacks_gains
-        penalties: Floats = np.array(repeats) * (0.0 if has_costs else per_repeat)
-        return penalties + tuning.refusal_penalty * is_refused
+        for_repeats = np.array(repeats) * (0.0 if has_costs else per_repeat)
+        penalties: Floats = for_repeats + tuning.refusal_penalty * is_refused
+        return penalties
 
     def _follow_kept_graph(self, play: Play, commands: Sequence[str]) -> list[bool] | None:
         """Return which commands the route or the kept graph allows; None if neither decides."""

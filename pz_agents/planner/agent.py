@@ -1,7 +1,5 @@
 """The agent that plays with a trained planner."""
 
-from __future__ import annotations
-
 import shlex
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks before a run that the planner can play its environment."""
 
-from __future__ import annotations
-
 import contextlib
 
 from pz_agents.planner.settings import PlannerSettings

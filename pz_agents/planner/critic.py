@@ -1,7 +1,5 @@
 """The critic: each command's Q-value, whether it is listed, and the policy."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

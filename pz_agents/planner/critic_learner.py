@@ -11,8 +11,6 @@ over an episode would inflate the values. They count as 0, as all do in Peng's Q
 negative they stay: if every episode ends in the same defeat, only they show a way around it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -7,8 +7,6 @@
 3. A game also gets memory if the world model cannot write its steps, or stays poor at them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple

@@ -4,8 +4,6 @@ An edit is what takes a token's place: any number of tokens. In an edit, the num
 the token itself, and -n for the command's n-th word from its end. So one edit fits many steps.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from difflib import SequenceMatcher

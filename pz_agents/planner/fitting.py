@@ -1,7 +1,5 @@
 """What the two learners share: AdamW, averaged weights, and batches drawn by priority."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ An edge is a real step or one that the search imagined. A command without an edg
 value. Values are discounted returns in the game's own units.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

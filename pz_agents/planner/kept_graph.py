@@ -6,8 +6,6 @@ then a value is a mean over both. So a fixed game's best episode is kept as well
 again. With many starts the graph must be free of such states, and its ways to a win are kept.
 """
 
-from __future__ import annotations
-
 import hashlib
 import statistics
 import zlib

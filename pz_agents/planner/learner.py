@@ -4,8 +4,6 @@ Both `planner` and PriorZero over text hold one ``PlannerLearner``. ``diagnosis.
 the game needs memory, and whether it is searched.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 from collections.abc import Sequence

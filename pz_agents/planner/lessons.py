@@ -4,8 +4,6 @@ The policy head, the learned prior and a taught language model all take their ta
 ``SelfImitation``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate

@@ -9,8 +9,6 @@ actor plays by the values that are backed up in the graph, and not by the visits
 as soon as it is found.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A prediction of a new step is right, wrong or withheld. The search uses chance n
 new steps are among their branches. The better the model is, the fewer updates it takes.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """What a replay shows of one of the planner's moves, and what a training episode keeps of it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

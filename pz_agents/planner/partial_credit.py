@@ -5,8 +5,6 @@ optimal policy: discounted, a quick defeat can be worth more than a win. With a 
 of 0, only the win is paid. Until the first win the credit is kept, as it is the only signal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from statistics import fmean

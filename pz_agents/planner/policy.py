@@ -1,12 +1,9 @@
 """The networks for inference, with their vocabulary and the profile of the game."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 import torch
@@ -35,8 +32,6 @@ from pz_envs.seeding import derive_seed
 
 BATCH_TOKENS = 4096
 """The tokens of a batch, about; more do not fit the CPU's cache."""
-
-_Item = TypeVar("_Item")
 
 
 class Policy(nn.Module):
@@ -212,7 +207,7 @@ class Policy(nn.Module):
         node.is_sure = bool(node.q) and probability > self.tuning.confidence
 
 
-def _split(items: Sequence[_Item], sizes: Sequence[int]) -> Iterator[Sequence[_Item]]:
+def _split[Item](items: Sequence[Item], sizes: Sequence[int]) -> Iterator[Sequence[Item]]:
     """Yield ``items`` in runs whose ``sizes`` add up to about ``BATCH_TOKENS``."""
     start = total = 0
     for end, size in enumerate(sizes, 1):

@@ -5,8 +5,6 @@ critic's features, and so the state and the memory. Where a pretrained model giv
 (``TextPrior``), the two are added, and the head learns the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import torch

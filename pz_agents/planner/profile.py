@@ -1,7 +1,5 @@
 """What the planner measures of its game in the replay, in place of settings."""
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Mapping, Sequence

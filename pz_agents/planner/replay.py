@@ -1,7 +1,5 @@
 """The episodes that were played, as plain text, and their steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, fields
 from functools import cached_property

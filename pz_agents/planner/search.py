@@ -5,8 +5,6 @@ become a chance node: its value is the expectation of the critic's values of the
 states (expectimax of depth one).
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Settings of the planner. The defaults are meant for every game, and need no preset."""
 
-from __future__ import annotations
-
 from typing import ClassVar, Literal
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """The trainer of `planner`: the world model of text and its search, without a prior."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, ClassVar
 

@@ -6,8 +6,6 @@ Three showed no gain, and have other uses: `revealed_tokens` keeps a map or a re
 prior scales `optimism`, and stored planners were trained with `equations`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from pydantic import Field

@@ -7,8 +7,6 @@ With chance or an opponent, a step is taken as sure edits, which give the afters
 several others: a reply, a new tile.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """A run's ``Evaluation``, from its settings. Whatever plays as the run does begins with it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

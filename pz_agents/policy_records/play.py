@@ -5,8 +5,6 @@ run's evaluations, ``eval``, ``--from``, ``pz-bench`` and PriorZero's prior. Run
 releases get theirs from ``config.json``. Reading a record loads no model and runs no user's code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json
@@ -188,7 +186,7 @@ def _has_columns(path: Path, named: Mapping[str, Any]) -> bool:
     try:
         columns = Columns(next(read_rows(path.expanduser()), {}))
         return bool([columns.resolve(name, "") for name in names])
-    except (PzError, RowError):  # whatever reads the file reports it
+    except PzError, RowError:  # whatever reads the file reports it
         return False
 
 

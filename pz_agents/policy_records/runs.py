@@ -1,7 +1,5 @@
 """Tells from a folder's files what was trained in it. Nothing is loaded, and no code is run."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Mapping

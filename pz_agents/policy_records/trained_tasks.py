@@ -6,8 +6,6 @@ by its text, whatever file it is in. A task of pz's other environments is known 
 of a user's environment by its id, its first observation and its instruction.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -5,8 +5,6 @@ The name comes from the parts that the run had, whichever `algorithm` selected t
 verdicts have no other source for either fact.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 

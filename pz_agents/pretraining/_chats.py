@@ -4,8 +4,6 @@ Chats have the form of the prompt template ``brief``: the instruction as the sys
 observations and bare commands.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Mapping

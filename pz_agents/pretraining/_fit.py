@@ -4,8 +4,6 @@ The loss is the cross-entropy of the next token, weighted by who wrote it. The s
 give the same weights on the same kind of machine.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

@@ -8,8 +8,6 @@ embedding into the upper half of the hidden state. As many heads of the second l
 own token there, and copy the token of the place that they find.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """From a recipe to a model's folder: gather the chats, train, save, and try the model."""
 
-from __future__ import annotations
-
 import itertools
 import tempfile
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Settings of ``pz-agents pretrain``: the demonstrations, the network's size and the optimizer."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from pathlib import Path

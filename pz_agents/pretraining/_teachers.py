@@ -4,19 +4,15 @@ Each is a function of the observation and the info, and draws from ``info["rng"]
 reads ``expert_action``. A recipe names one by its key in ``TEACHERS``.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
 from pz_envs.demos import Teacher
 from pz_envs.errors import ConfigError
-
-_Item = TypeVar("_Item")
 
 _GIVE_UP = 0.35
 """Chance that the blind search answers after a miss."""
@@ -175,7 +171,7 @@ def _numbers_in(text: str) -> list[int]:
     return [int(digits) for digits in re.findall(r"\d+", text)]
 
 
-def _pick(items: Sequence[_Item], rng: np.random.Generator) -> _Item:
+def _pick[Item](items: Sequence[Item], rng: np.random.Generator) -> Item:
     return items[int(rng.integers(len(items)))]
 
 

@@ -5,8 +5,6 @@ one token, which makes episodes much shorter. The things keep tokens of their ow
 can copy them into a command. Any text can be encoded, and decodes to itself.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The commands ``pz-agents pretrain`` and ``teach-prior``. Importing this loads no torch."""
 
-from __future__ import annotations
-
 import shlex
 from functools import partial
 from pathlib import Path

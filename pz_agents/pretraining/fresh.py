@@ -4,8 +4,6 @@ A run builds it in its own folder, with a tokenizer for the words that random pl
 training tasks. Outside a run it has no game, and reads bytes. Importing this loads no torch.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path

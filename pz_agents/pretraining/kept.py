@@ -5,8 +5,6 @@ from ``REVISION``, not from the weights. So a plan needs no model, and two machi
 same id. Importing this loads no torch.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -4,8 +4,6 @@ The loss does not tell: a model with a low loss may never end a reply. Replies a
 than those that were taught, so the trial takes little time even for a bad model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

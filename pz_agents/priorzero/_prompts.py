@@ -1,7 +1,5 @@
 """The prompts of the priors: a chat that lists the commands, and a short transcript."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

@@ -1,7 +1,5 @@
 """Reads the ranked list of commands that a model writes for ``RankingPrior``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

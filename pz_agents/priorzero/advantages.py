@@ -1,7 +1,5 @@
 """Advantages of played commands, estimated by the world model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -4,8 +4,6 @@ The rows of PriorZero hold no log-probs of an engine, so an update cannot notice
 Instead, the learner and each engine score the end of one recent decision.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from pz_agents.learner.engine_gap import check_engines

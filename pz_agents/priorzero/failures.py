@@ -1,7 +1,5 @@
 """Warns of a prior that keeps failing, which makes a run UniZero under another name."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ One pass of the model in this process gives both, also beside engines, which the
 Sampled replies, and what a user's prior has scored, take a pass of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -112,7 +110,7 @@ def _merge_replies(pooled: PooledStates, samples: Samples) -> PooledStates:
 
 
 def _mean_by_owner(
-    rows: Vectors, owners: np.ndarray, count: int, weights: Vectors | float = 1.0
+    rows: Vectors, owners: np.ndarray, count: int, weights: np.ndarray | float = 1.0
 ) -> Vectors:
     """Return the weighted means [count, ...] of rows [N, ...]; zeros for an owner without any."""
     if count > _MOST_DENSE:

@@ -1,7 +1,5 @@
 """Finds the language model in a PriorZero run's folders."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pz_agents.errors import ModelError

@@ -1,7 +1,5 @@
 """Writes a model's prompts and replies as the agent ``zeroshot`` does, by its play record."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import lru_cache
 from pathlib import Path

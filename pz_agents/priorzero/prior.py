@@ -12,8 +12,6 @@ also lie in a file of its own, which ``language.kind`` names as ``path/file.py:N
 ``priorzero-ppo``, which reads other prompts, is in ``ppo/prompts.py``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import time
@@ -22,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -70,7 +68,6 @@ _UNPROPOSED = 0.01
 
 _THOUGHT_ENDS = ("\n\n", LABEL)
 
-_Result = TypeVar("_Result")
 
 _Root = tuple[Ids, tuple[str, ...], Completion | None]
 """A root's prompt, its commands, and what the model wrote, if it writes."""
@@ -351,13 +348,13 @@ class LanguagePrior:
             )
         return replies
 
-    def _catch(
-        self, call: Callable[..., _Result], *arguments: Any, warns: bool = True
-    ) -> _Result | None:
+    def _catch[Result](
+        self, call: Callable[..., Result], *arguments: Any, warns: bool = True
+    ) -> Result | None:
         """Return what ``call`` returns, None where the model fails; the first failure is logged."""
         try:
             return call(*arguments)
-        except (EngineStartError, InfraError):
+        except EngineStartError, InfraError:
             raise
         except ModelError as error:
             if warns and not self._has_warned:

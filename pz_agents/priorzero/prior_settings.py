@@ -1,7 +1,5 @@
 """The section `language` of a run: which model gives the prior, and how it is asked."""
 
-from __future__ import annotations
-
 import sys
 from typing import Literal, Self
 

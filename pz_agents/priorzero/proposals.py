@@ -16,8 +16,6 @@ outside an episode, so every try is a step.
 - The model is asked again in a state whose turns pile up, each time after twice as many.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import zlib

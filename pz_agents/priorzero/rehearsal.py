@@ -5,8 +5,6 @@ own prior, with the real tokenizer; without a list, it is the prompt that asks f
 is searched or scored.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

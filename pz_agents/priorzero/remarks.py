@@ -3,8 +3,6 @@
 Quotes, a colon or a bracket may be part of an answer, so the form that the model wrote stays.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Shows the replay's turns as the language model saw them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from itertools import cycle, islice

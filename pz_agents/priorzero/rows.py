@@ -1,7 +1,5 @@
 """Turns PriorZero's decisions into the rows and mini-batches that ``PolicyUpdater`` learns from."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import pairwise

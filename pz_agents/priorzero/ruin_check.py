@@ -4,8 +4,6 @@ The model plays a few held-out episodes alone before its first update. It plays 
 16, 64, ... steps in which it learned, and at the end. Nothing is chosen or trained by them.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ Their frequencies are the prior, as in Sampled MuZero. Each reply keeps its thou
 advantage head to read and for the model to learn. Unlike ``proposals.py``, it remembers nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import islice

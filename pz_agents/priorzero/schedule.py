@@ -1,7 +1,5 @@
 """Decides which of PriorZero's two models learns in a step, and how many updates each takes."""
 
-from __future__ import annotations
-
 import math
 
 from pz_agents.priorzero.settings import GuidedSettings

@@ -4,8 +4,6 @@ A reply that is kept answers every equal request of its run. A training keeps th
 they serve it again after a resume. No other run gets them: pz cannot see a server's weights.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import threading
@@ -14,7 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 
@@ -34,8 +32,6 @@ _TRANSPORT = {*TRANSPORT_OPTIONS, "tokenizer"}  # the tokenizer is part of the m
 
 _GREETING = [{"role": "user", "content": "Reply with the word OK."}]
 _GREETING_TOKENS = 16
-
-_Result = TypeVar("_Result")
 
 
 def is_served(spec: str) -> bool:
@@ -123,9 +119,9 @@ class ServedModel:
             return error
         return None
 
-    def _run(
-        self, keys: Sequence[str], calls: Sequence[Callable[[], _Result]]
-    ) -> list[Future[_Result]]:
+    def _run[Result](
+        self, keys: Sequence[str], calls: Sequence[Callable[[], Result]]
+    ) -> list[Future[Result]]:
         """Make the calls side by side, and of those with the same key only one."""
         with ThreadPoolExecutor(self._model.concurrent_requests) as pool:
             distinct = dict(zip(keys, calls, strict=True))

@@ -4,8 +4,6 @@ The setting `targets` names the function that gives a turn's target: a weight fo
 All zeros leave the turn out of SFT. ``priorzero-ppo`` takes its targets from here too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A turn's admissible commands as the replies that a model may choose among."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

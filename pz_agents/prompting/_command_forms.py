@@ -4,8 +4,6 @@ A chat model plays the examples in a game's rules, whatever it sees. The environ
 because the bundled models were trained on these exact instructions.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

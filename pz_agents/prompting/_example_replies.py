@@ -1,7 +1,5 @@
 """One example reply for each family, which the template ``coached`` shows."""
 
-from __future__ import annotations
-
 _ADVENTURE = ("I have seen all of this room, and there is an exit to the north.", "go north")
 
 _EXAMPLES = {

@@ -1,7 +1,5 @@
 """The grammar of ``choose=think``: a free thought, then an admissible command in its tag."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

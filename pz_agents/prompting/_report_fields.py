@@ -4,8 +4,6 @@ It takes linear time in the reply. A backslash that begins a LaTeX command stays
 as JSON escapes, ``\frac`` and ``\boxed`` would begin with control characters.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import deque
@@ -46,7 +44,7 @@ def _read_json(text: str, needed: Sequence[str]) -> dict[str, Any] | None:
     for match in reversed(deque(_OBJECT.finditer(text), MOST_OBJECTS)):
         try:
             value: dict[str, Any] = decoder.raw_decode(text, match.start())[0]
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
         if all(name in value for name in needed):
             return value

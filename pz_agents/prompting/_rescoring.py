@@ -1,7 +1,5 @@
 """Log-probs of replies after other prompts than those they were sampled after."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The turns before a branch, for an agent that must show them in its prompt."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

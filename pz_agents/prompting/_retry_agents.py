@@ -1,7 +1,5 @@
 """The agents of reflect-retry: one records first attempts, one plays retries under guidance."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal

@@ -1,7 +1,5 @@
 """Asks a model for the short report on an episode, and reads it; see ``_short_report``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

@@ -6,8 +6,6 @@ use of a command, it also quotes the commands before that use. Advice follows th
 turn that is retried. ``pz_agents.pretraining`` teaches these three texts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 NOTHING_WRONG = "no mistake"

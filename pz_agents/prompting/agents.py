@@ -7,8 +7,6 @@ whose log-probs are not those of the distribution it was chosen from: evaluate w
 train. What the other replies cost is in the step's notes and in every count of tokens.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math
@@ -703,7 +701,7 @@ def expert_examples(row: EnvRow, turns: int, *, commands: bool, **source: Any) -
             continue  # a test set: its questions are no examples
         try:
             env = make_env(other.id, purpose=split, admissible_commands=commands, **source)
-        except (ConfigError, DataError):
+        except ConfigError, DataError:
             continue  # no training split of it, or none that is here
         with closing(env):
             for number in range(_EXAMPLE_SEEDS):

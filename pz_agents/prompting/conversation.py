@@ -12,8 +12,6 @@ its own; a model that small cannot copy a command, but it can choose one. A temp
 score, a walkthrough or anything else the player may not.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

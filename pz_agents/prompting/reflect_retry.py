@@ -12,8 +12,6 @@ once more, with the prompts as they were; ``fill``, a plain attempt in place of 
 reflector that is not the model, the three in the middle are ``scripted-...``.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

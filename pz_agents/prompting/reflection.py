@@ -9,8 +9,6 @@ Small models also call a lost episode a success, and stop before the last field.
 keeps them to all five fields, and ``parse_report_on`` takes the outcome from the game.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

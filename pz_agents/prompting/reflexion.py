@@ -1,7 +1,5 @@
 """The agent Reflexion: in a game with several attempts, it writes a lesson after each loss."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ It adds nothing to the templates. Each prompt is rendered anew from text, as tho
 It can be trained, and then sees the same prompts.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping, Sequence

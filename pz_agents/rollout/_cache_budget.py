@@ -6,8 +6,6 @@ starts only when there is room for the length that earlier episodes reached. If 
 outgrow the cache all the same, the newest episodes are paused until others have ended.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from typing import Any

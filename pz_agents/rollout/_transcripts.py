@@ -3,8 +3,6 @@
 The store is opened read-only and without its locks, so a run that is still going is not disturbed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterator

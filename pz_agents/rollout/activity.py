@@ -3,8 +3,6 @@
 Only what this process plays is counted, not the episodes of workers.
 """
 
-from __future__ import annotations
-
 import contextvars
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ More attempts win more by luck alone. So a held-out episode whose first attempt 
 control: further first attempts at its task, each an episode of its own with another random stream.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence

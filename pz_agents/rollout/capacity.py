@@ -1,7 +1,5 @@
 """How many environments can be open at once, in the host's memory and in an engine they share."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from typing import Any

@@ -10,8 +10,6 @@ score, since a transcript may be left out. Only those that are not 0 are kept:
 - ``prompts_cut_at``: the tokens that a server reads, if it dropped a part of a prompt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 

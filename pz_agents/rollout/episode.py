@@ -9,8 +9,6 @@ processes with timeouts. An agent may use the environment while its turn is open
 at the same time.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

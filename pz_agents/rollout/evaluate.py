@@ -4,8 +4,6 @@ All of pz's scores come from ``play_evaluation``. Whoever is evaluated gets the 
 environment, in the same order.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -5,8 +5,6 @@ A run's evaluations, its verdict, ``eval``, ``pz_agents.evaluate`` and a table's
 two scores of a policy differ only where ``list_differences`` says so.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Mapping

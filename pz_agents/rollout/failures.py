@@ -12,10 +12,8 @@ These say nothing about the player, and are left out of every score:
 - ``second_model``: a judge, or another model than the policy, gave no answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from pz_agents.errors import Failure, ModelError, RequestFailedError
 
@@ -27,9 +25,6 @@ OF_REQUESTS: tuple[Failure, ...] = ("context", *_UNSCORED)
 class _Episode(Protocol):
     @property
     def failure(self) -> Failure: ...
-
-
-_Played = TypeVar("_Played", bound=_Episode)
 
 
 def find_request_error(error: BaseException | None) -> ModelError | RequestFailedError | None:
@@ -54,6 +49,6 @@ def count_failed_as_worst(gains: Sequence[float], episodes: Sequence[_Episode]) 
     return [worst if item.failure else gain for gain, item in zip(gains, episodes, strict=True)]
 
 
-def select_scored(episodes: Sequence[_Played]) -> Sequence[_Played]:
+def select_scored[Played: _Episode](episodes: Sequence[Played]) -> Sequence[Played]:
     """Return the episodes that count. If none does, return all, so that a mean exists."""
     return list(filter(is_scored, episodes)) or episodes

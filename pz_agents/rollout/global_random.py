@@ -4,8 +4,6 @@ Episodes run in threads of one process, so such environments draw each other's n
 generators' states are compared between the calls of all other foreign code, such as the agent.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -13,8 +13,6 @@ about each turn alone, so that no episode waits for another's reply (``overlap.p
 episodes are kept within the engine's prefix cache (``_cache_budget``).
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math
@@ -25,7 +23,7 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_agents._interleave import Interleaver, let_others_run
 from pz_agents._user_code import describe_error
@@ -74,12 +72,8 @@ _SLOW_AGENT_SECONDS = 1.0
 """An agent that takes longer for a batch waits up to half that time for a full one."""
 _AT_ONCE_SECONDS = 0.002
 _HUNG_SECONDS = 600.0
-_SHORTEST_WAIT = 0.001
-"""In Python 3.11, ``SimpleQueue.get`` waits without a limit if its timeout ends as it begins."""
 
 _logger = logging.getLogger(__name__)
-_Item = TypeVar("_Item")
-_Answer = TypeVar("_Answer")
 
 
 def run_episodes(
@@ -371,7 +365,7 @@ class _Rollout:
         """Return all that is in the outbox; the first item is waited for ``until`` then."""
         items, wait = [], until - self._now()
         with suppress(Empty):
-            items.append(self._outbox.get(block=wait > 0, timeout=max(wait, _SHORTEST_WAIT)))
+            items.append(self._outbox.get(block=wait > 0, timeout=max(wait, 0.0)))
             while True:
                 items.append(self._outbox.get_nowait())
         return items
@@ -634,9 +628,9 @@ def _as_action(answer: object) -> Action | Exception:
     return action
 
 
-def _batched(
-    call: Callable[[Sequence[_Item]], Sequence[_Answer]], items: Sequence[_Item]
-) -> list[_Answer | Exception]:
+def _batched[Item, Answer](
+    call: Callable[[Sequence[Item]], Sequence[Answer]], items: Sequence[Item]
+) -> list[Answer | Exception]:
     """Call with the whole batch or, when that raises, with each item alone; errors are answers."""
     if not items:
         return []

@@ -12,14 +12,12 @@ user's agent lifts that with ``concurrent_calls = True``. pz's own classes have 
 - ``_gets_speed_hint``: False if ``concurrent_calls`` is no advice for it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_agents._interleave import let_others_run
 from pz_agents.models.throttle import FIRST_LIMIT, OVERLOADED, Throttle, read_concurrency
@@ -36,8 +34,6 @@ _HINT_SECONDS, _SLOW_CALL_SECONDS = 2.0, 0.1
 _RETRY_PAUSES = (0.5, 1.0, 2.0, 4.0, 8.0, 8.0, 8.0, 8.0, 30.0)
 """Seconds between the calls of an agent whose own client is refused. They outlast a minute."""
 _OPTIONAL_METHODS = ("start", "end", "play_episodes")
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +141,7 @@ def find_policy(agent: Any, model: Any) -> Any:
     return next((item for item in candidates if hasattr(type(item), "generate")), None)
 
 
-def call_throttled(act: Callable[[], _Result], throttle: Throttle) -> _Result:
+def call_throttled[Result](act: Callable[[], Result], throttle: Throttle) -> Result:
     """Return the result of ``act``, which asks a server with its own client.
 
     ``throttle`` learns from the call. If the server is overloaded, the call is repeated.

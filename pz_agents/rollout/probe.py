@@ -4,8 +4,6 @@ A script is the game's expert, or random commands from a seeded generator. No mo
 no rule here knows any environment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 

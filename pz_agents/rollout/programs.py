@@ -4,8 +4,6 @@ A program knows no environment and no model; it decides which episodes are playe
 under which keys and in which groups, and yields them as they end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -12,8 +12,6 @@ A step's notes have it under ``REQUEST_LOG``, as JSON:
 - ``own_reward``: the agent graded the turn itself.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

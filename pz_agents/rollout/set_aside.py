@@ -4,8 +4,6 @@ In a finite set a seed's remainder decides the task, and the first tasks are set
 seed makes a task, or the set is tiny, evaluations only play other seeds than training does.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Literal, NamedTuple
 

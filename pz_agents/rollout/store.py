@@ -8,8 +8,6 @@ survives ``kill -9``. There is no clock in it and nothing is pickled: runs that 
 the same have the same ``snapshot``, byte for byte.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

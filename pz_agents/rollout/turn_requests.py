@@ -4,8 +4,6 @@ A program's proxy and the agent ``tools`` write their own log. For every other a
 loop writes it here, from the records that its API models hand over (``models/records.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial

@@ -8,8 +8,6 @@ unpickled here. A process that dies or answers too late costs the calls it had, 
 ``ray`` the actors of a Ray cluster, and what runs in them cannot tell which.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pz_agents.runtime._interface import Call, Event, Handle, Resources, Runtime

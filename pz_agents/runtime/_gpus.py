@@ -5,8 +5,6 @@ is its own, so nothing may start CUDA before. ``torch.cuda.device_count`` asks N
 ``torch.cuda.is_available`` and ``get_device_properties`` start CUDA.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import logging

@@ -1,7 +1,5 @@
 """The interface that the local and the Ray runtime implement, and the types that they share."""
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,6 +10,7 @@ from typing import Any, Protocol
 
 from pz_agents.runtime._logs import begin_log, name_log, record_error
 from pz_envs.imports import pause_gc
+from pz_envs.platforms import skip_collection_at_exit
 
 CALL_SECONDS = 600.0
 """How long a call may take where nothing else is said."""
@@ -217,6 +216,7 @@ class Served:
                 record_error(error, "the start", log)
                 self._failure = error
             gc.freeze()
+        skip_collection_at_exit()
 
     def call(self, method: str, args: Any) -> Any:
         """Serve a call; raises what the object raised, or what it could not be built for."""

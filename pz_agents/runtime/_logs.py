@@ -4,8 +4,6 @@ Standard output of such a process is its log, because vLLM and NCCL write there.
 leaves the process gets a last line that names the file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import io

@@ -5,8 +5,6 @@ driver, and the facts that it describes must be equal. What fails on the driver 
 a node: the run reports it in its usual way. ``_ray_nodes.py`` asks the nodes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import logging

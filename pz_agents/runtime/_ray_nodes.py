@@ -4,8 +4,6 @@ A node is asked only about the processes that fit its resources, and only until 
 task starts as an actor does, with the driver's working folder, variables and module path.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -4,8 +4,6 @@ Ray's head runs an API server even without the dashboard. That server asks three
 addresses, also with usage statistics off. pz needs nothing from the server, so it is not started.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Runs trials of settings with Ray Tune, and stops them in order at a signal or a lost cluster."""
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import logging

@@ -6,8 +6,6 @@ packed into one variable. That way a node can keep its own folder where it lacks
 nothing collides with the ``runtime_env`` of ``ray job submit``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Work is left only where it calls ``check_deadline``, such as between two turns. 
 games that it used can be used again. A deadline holds for the thread that set it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import time

@@ -6,8 +6,6 @@ here as its object serves calls at a time, and they make its calls in order. Wha
 ``serve_object``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

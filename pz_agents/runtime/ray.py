@@ -12,8 +12,6 @@ this machine. A head is asked over TCP whether it speaks HTTP/2, as every server
 does from the first byte on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

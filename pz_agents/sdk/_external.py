@@ -1,7 +1,5 @@
 """How an agent that is a program of its own is named."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 

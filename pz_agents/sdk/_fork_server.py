@@ -6,8 +6,6 @@ It answers ``{"folder", "pid"}`` at the start and ``{"folder", "code"}`` at the 
 ends, it kills all children. It runs in the user's interpreter, so it imports nothing of pz.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import gc

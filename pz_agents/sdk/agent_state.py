@@ -1,7 +1,5 @@
 """What an agent holds in memory: its object, and the variables of its classes and modules."""
 
-from __future__ import annotations
-
 import builtins
 import contextlib
 import gc
@@ -113,7 +111,7 @@ def is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:
 def list_global_generators() -> list[Any]:
     """Return the generators of ``random``, of NumPy, and of torch if it is imported."""
     torch = sys.modules.get("torch")
-    generators = [random, np.random.get_bit_generator()]  # type: ignore[attr-defined]
+    generators = [random, np.random.get_bit_generator()]
     return [*generators, torch.default_generator] if torch else generators
 
 

@@ -4,8 +4,6 @@ Files and command lines often give a number or a switch as text, such as ``"20"`
 Such a text is read as what it says. Annotations are never evaluated.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import numbers
@@ -14,6 +12,8 @@ from collections.abc import Mapping
 from typing import Any
 
 import pydantic
+
+from pz_envs._arguments import read_signature
 
 _TYPES: Mapping[str, tuple[type, type, str]] = {
     "int": (int, numbers.Integral, "a whole number"),
@@ -54,8 +54,8 @@ def select_play_settings(target: Any, play: Mapping[str, Any]) -> dict[str, Any]
 def list_parameters(target: Any) -> Mapping[str, inspect.Parameter]:
     """Return the parameters of a class or a function; an agent object has none."""
     try:
-        return inspect.signature(target).parameters
-    except (TypeError, ValueError):
+        return read_signature(target).parameters
+    except TypeError, ValueError:
         return {}
 
 

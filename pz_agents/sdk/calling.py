@@ -7,9 +7,6 @@ If ``info`` is a copy or a vector's, ``end`` waits until the task recurs or a sl
 Turns that the user plays in between become part of the agent's last step.
 """
 
-from __future__ import annotations
-
-import inspect
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -21,6 +18,7 @@ from pz_agents.rollout.evaluation import Evaluation, LoadedRun
 from pz_agents.rollout.loop import _as_action
 from pz_agents.rollout.request_log import mark_cut
 from pz_agents.types import Episode
+from pz_envs._arguments import read_signature
 from pz_envs._info_sources import find_source, source_of
 from pz_envs.catalog import find_family
 from pz_envs.errors import ConfigError
@@ -245,7 +243,7 @@ def spell_make_env(env_id: str, kwargs: Mapping[str, Any]) -> str:
 
 def _can_list(game: TextEnv) -> bool:
     """Return whether a game lists its commands on request."""
-    has_switch = "admissible_commands" in inspect.signature(type(game).__init__).parameters
+    has_switch = "admissible_commands" in read_signature(type(game).__init__).parameters
     return has_switch and find_family(game.family).lists_commands
 
 

@@ -10,8 +10,6 @@ Only a difference that every repetition shows counts. Where the calls cannot be 
 is said is that the state has changed. Programs are not judged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

@@ -1,7 +1,5 @@
 """``check_agent``: does an agent keep its contract? It plays, and names the first rule broken."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ system lets it open no others, which also holds for compiled code such as ``torc
 no retry loop sees an error. This guards against accidents; it is no sandbox for hostile code.
 """
 
-from __future__ import annotations
-
 import builtins
 import gc
 import io

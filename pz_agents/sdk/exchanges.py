@@ -1,7 +1,5 @@
 """From the requests of a turn to its action: what is trained, what is logged, and what failed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

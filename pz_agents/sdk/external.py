@@ -10,8 +10,6 @@ program that does not answer in time is killed with all that it started, and its
 The line ``{"stop": true}``, without an action, ends the episode.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

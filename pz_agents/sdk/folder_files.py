@@ -4,8 +4,6 @@ pz cannot see what another process opens, and does not guess it from the script.
 hidden and installed files, logs, notebooks, matrices, large data sets, and what pz itself writes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -7,8 +7,6 @@ Variables of a module are not copied, so memory must be kept in the object; ``sd
 notices where it is not.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import sys

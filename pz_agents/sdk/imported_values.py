@@ -5,8 +5,6 @@ unseeded random generator is pickled by its name instead. One inside which the s
 something goes along whole.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import inspect

@@ -4,8 +4,6 @@ A launcher reports an ``Answer`` or an ``AgentError`` from another thread, and r
 that stops the program. A process is killed with all that it started; a thread is abandoned.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -27,6 +25,7 @@ from typing import Any, NamedTuple
 
 from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError
+from pz_envs._arguments import read_signature
 from pz_envs.errors import InfraError
 from pz_envs.process import Process
 
@@ -235,11 +234,11 @@ class FunctionLauncher:
     def __init__(self, function: Callable[..., Any]) -> None:
         self.name = f"`{getattr(function, '__name__', function)}`"
         self._function = function
-        _, *parameters = inspect.signature(function).parameters.values()
+        _, *parameters = read_signature(function).parameters.values()
         known = ("base_url", "api_key", "model", "instruction", "row", "info", "seed")
         self._names = [parameter.name for parameter in parameters if parameter.name in known]
         try:
-            inspect.signature(function).bind("", **dict.fromkeys(self._names))
+            read_signature(function).bind("", **dict.fromkeys(self._names))
         except TypeError as error:
             raise AgentError(
                 f"{self.name} cannot be called ({error}). After the task, a program may take: "

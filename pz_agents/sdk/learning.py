@@ -4,8 +4,6 @@ A learning agent has them, and so has an algorithm's state. They are a user's co
 name the user's file and line.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import inspect
@@ -20,6 +18,7 @@ from typing import Any
 from pz_agents._event_loop import wait_for
 from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError
+from pz_envs._arguments import read_signature
 from pz_envs.errors import InfraError
 
 _METHODS = {"learn": "trajectories", "save": "folder", "load": "folder"}
@@ -43,7 +42,7 @@ def explain_other_purpose(agent: Any, owner: str) -> str | None:
     It calls ``save`` and ``load``. If they name their argument ``folder``, they are meant for pz,
     and a failure is left to be an error.
     """
-    signatures = {name: inspect.signature(getattr(agent, name)) for name in _METHODS}
+    signatures = {name: read_signature(getattr(agent, name)) for name in _METHODS}
     for name, signature in signatures.items():
         try:
             signature.bind(None)

@@ -5,8 +5,6 @@ its file makes it, is named by that file or module. Anything else is stored as i
 ``stored_objects``. The same object gives the same name, and so the same cell id.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import keyword

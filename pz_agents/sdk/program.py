@@ -7,8 +7,6 @@ number that it writes to ``PZ_REWARD_FILE`` is its reward. A function with a par
 is a program too. Neither imports pz. One that fails or hangs costs its episode and no other.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

@@ -8,8 +8,6 @@ A model that samples whole batches is asked in rounds: once every program waits 
 of the episodes. Batches are then as large as they can be, and the same in every run.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

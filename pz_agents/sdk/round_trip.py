@@ -5,8 +5,6 @@ a number in single precision. Of a network or an optimizer, the ``state_dict`` c
 other libraries are not looked into: a client's connections are nothing to save.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import numbers

@@ -1,7 +1,5 @@
 """Writes the folders of ``init`` commands from templates. Nothing is overwritten."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Collection, Mapping

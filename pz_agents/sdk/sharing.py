@@ -6,8 +6,6 @@ from a dry run, which sends no request. Dates and times of day are left out of b
 also varies from one look to the next does not count.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

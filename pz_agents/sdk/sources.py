@@ -5,8 +5,6 @@ package, every file of the package counts. What is installed counts no further, 
 their versions say what they are.
 """
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import importlib.util
@@ -137,7 +135,7 @@ def _named(root: Path, files: list[Path], with_folders: bool) -> dict[str, str]:
 def _module_file(name: str) -> Path | None:
     try:
         found = importlib.util.find_spec(name)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return None
     return None if found is None or not found.has_location else Path(str(found.origin)).resolve()
 
@@ -181,5 +179,5 @@ def _imports(source: bytes) -> tuple[tuple[int, str], ...]:
 def _parse(source: bytes) -> ast.Module:
     try:
         return ast.parse(source)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return ast.Module([], [])  # whoever runs it is told

@@ -5,8 +5,6 @@ TRL's ``GRPOTrainer``. A tool's error is a result too. A game is offered as the 
 each call of it is one turn of the game.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import logging
@@ -43,6 +41,7 @@ from pz_agents.sdk.tools import (
 from pz_agents.serving.conversations import Call, Memory
 from pz_agents.serving.sessions import Exchange
 from pz_agents.types import Trajectory, Truncation, Turn
+from pz_envs._arguments import read_signature
 from pz_envs.errors import InfraError
 from pz_envs.seeding import derive_seed
 
@@ -283,7 +282,7 @@ def _run_tool(chat: _Chat) -> _Waiting:
     call = chat.calls[0]
     arguments = json.loads(call.arguments or "{}")
     if chat.is_game and call.name == act.__name__:
-        return str(inspect.signature(act).bind(**arguments).arguments["command"])
+        return str(read_signature(act).bind(**arguments).arguments["command"])
     if call.name not in chat.tools:
         raise ValueError(f"Tool {call.name} not found.")
     chat.add_result((yield from _resolve(chat.tools[call.name](**arguments))))

@@ -5,8 +5,6 @@ class gets one instance for each episode. ``reset(**row)`` may return text that 
 ``get_reward()`` pays the episode, and every other public method is a tool.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import json

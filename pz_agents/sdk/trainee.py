@@ -8,8 +8,6 @@ A call from a thread that the agent has started belongs to the turn that is runn
 runs alone once it starts such a thread, and after the first such call all turns do.
 """
 
-from __future__ import annotations
-
 import contextvars
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

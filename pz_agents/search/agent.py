@@ -11,8 +11,6 @@ text and score) is closed: circles and idle commands take up no steps. The rewar
 score, which every family reports, whatever its own reward is.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ another in growing pool, so that no node has a limit on its actions. A node with
 leaf for ever: passing it again backs its value up again, unless the model closed it.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

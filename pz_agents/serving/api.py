@@ -7,8 +7,6 @@ ids that were sampled, never from its text read again (``Memory``). What cannot 
 by name; nothing that changes the meaning of a request is skipped.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import uuid
@@ -437,7 +435,7 @@ def _tool_calls(message: Mapping[str, Any], index: int) -> tuple[ToolCall, ...]:
         is_text = all(isinstance(value, str) for call in calls for value in call)
         if not calls or (is_text and message["role"] == "assistant"):
             return calls
-    except (TypeError, KeyError):
+    except TypeError, KeyError:
         pass
     raise ApiError(
         f"messages[{index}]: only the role `assistant` has `tool_calls`, and each needs the texts "

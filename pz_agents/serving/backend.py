@@ -1,7 +1,5 @@
 """Answers a request with one model: an API model is given it as it is, any other model samples."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

@@ -1,7 +1,5 @@
 """Conversations that go on from the token ids that were sampled, never from their text."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading
@@ -135,5 +133,5 @@ def _calls_key(message: Message) -> tuple[str, ...]:
 def _normalize(arguments: str) -> str:
     try:
         return json.dumps(json.loads(arguments), sort_keys=True)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return arguments

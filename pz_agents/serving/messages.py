@@ -5,8 +5,6 @@ Tools that Anthropic defines, and a prefilled reply, are refused. ``thinking`` o
 a thought is shown: whether a model thinks is its own setting.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Mapping

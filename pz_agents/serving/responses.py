@@ -4,8 +4,6 @@ Fields that are not named here, such as ``temperature``, mean the same in both a
 Tools that run at OpenAI (web search, MCP, code interpreter) are refused.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import uuid

@@ -6,8 +6,6 @@ The server listens on loopback unless another host is given. With ``sessions``, 
 ``/s/KEY`` before the path, names the session that gets the record of a request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -15,7 +13,7 @@ import logging
 import time
 from collections.abc import Coroutine, Mapping, Sequence
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -49,8 +47,6 @@ _COUNT_TOKENS = "/messages/count_tokens"
 _ROUTES = ("/chat/completions", "/completions", "/responses", "/messages", _COUNT_TOKENS)
 
 _logger = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class ModelServer:
@@ -290,7 +286,7 @@ def _stream(route: str, body: Mapping[str, Any], whole: dict[str, Any]) -> Respo
     return Response("".join(f"{line}\n\n" for line in lines), media_type="text/event-stream")
 
 
-async def _while_connected(client: Request, work: Coroutine[Any, Any, T]) -> T:
+async def _while_connected[T](client: Request, work: Coroutine[Any, Any, T]) -> T:
     """Return what ``work`` returns; cancel it when the client disconnects."""
     task = asyncio.create_task(work)
 

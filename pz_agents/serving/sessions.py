@@ -1,7 +1,5 @@
 """A client of the server, and the record of each of its requests."""
 
-from __future__ import annotations
-
 import math
 import secrets
 import time

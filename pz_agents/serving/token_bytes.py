@@ -1,7 +1,5 @@
 """The bytes of sampled tokens, for log-probs. A token may hold only a part of a character."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The Chat Completions side of ``responses`` and ``messages``, which translate other APIs to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 

@@ -6,8 +6,6 @@ rule can ask who set a value, so typing a value that pz chose changes nothing. W
 method's default (``tables/``) or its field's. The settings classes only validate the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The settings of a run while they are being resolved: values, each with its origin."""
 
-from __future__ import annotations
-
 import copy
 import functools
 from collections.abc import Callable, Iterable, Mapping
@@ -91,7 +89,7 @@ class Draft:
         try:
             for reason, values in rule(self):
                 self.fill(values, Origin("rule", rule.__name__, reason=reason))
-        except (TypeError, ValueError, LookupError, AttributeError):
+        except TypeError, ValueError, LookupError, AttributeError:
             self.fill({"steps": 1}, Origin("default"))
             self.validate()  # names the setting, if one of the wrong type is the cause
             raise

@@ -1,7 +1,5 @@
 """The settings that come from an earlier run: one that goes on, or the one in ``--from``."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from pathlib import Path
@@ -18,7 +16,7 @@ from pz_agents.settings.given import name_objects
 from pz_agents.settings.presets import list_names, list_presets, read_preset
 from pz_agents.training.ending import Ending
 from pz_agents.training.resuming import read_stored_run
-from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings, parse_sources
+from pz_agents.training.settings import RunSettings, TrainSettings, parse_sources
 from pz_envs.errors import ConfigError
 
 _NETWORK_SIZES = ("embed", "heads", "layers", "buckets")
@@ -36,7 +34,7 @@ def read_settings(folder: Path) -> Any:
     return settings._with_origins({(): DEFAULT._replace(is_stored=True), **stored})
 
 
-def change_settings(
+def change_settings[SomeSettings: RunSettings](
     saved: SomeSettings, given: Mapping[str, Any], ending: Ending | None = None
 ) -> SomeSettings:
     """Return the settings of a stored run with those that are ``given`` now. No rule applies.

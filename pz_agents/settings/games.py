@@ -1,7 +1,5 @@
 """What the rules know of a run's games: their kind, and the bundled model that is for them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads what a user gives: a file of settings, and classes or functions in place of names."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

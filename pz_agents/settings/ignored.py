@@ -1,7 +1,5 @@
 """Names the settings that a user gave, and that the run's method lacks or never reads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Places ranks and engines on a machine's GPUs, by the memory plan. No weight depends on this."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any
@@ -100,7 +98,7 @@ def fits_vllm(model: str, precision: str, *, if_absent: bool) -> bool:
         config = json.loads((model_folder(model, weights=False) / "config.json").read_text("utf-8"))
     except WrongModelError:
         return if_absent  # the models that are planned without their files are Qwen2s
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
 

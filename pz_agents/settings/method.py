@@ -4,8 +4,6 @@ This comes before the rules, and alone may ask what the user has named. A named 
 decides the method: a setting of another method is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

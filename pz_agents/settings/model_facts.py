@@ -1,7 +1,5 @@
 """What the rules know of a language model without its weights: size, template and tokens."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ general to its own, and takes the file from each that has it. ``tables/`` has wh
 without being asked.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import os

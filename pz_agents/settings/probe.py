@@ -4,8 +4,6 @@ It plays a few training tasks with fixed seeds, by the expert where there is one
 commands. No model is loaded. A game that is slow to load has its lists in ``tables/games.toml``.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os
@@ -144,7 +142,7 @@ def _look(play: Callable[..., Any], env: str, env_kwargs: Mapping[str, Any], *ar
     kwargs = json.dumps(dict(env_kwargs), sort_keys=True, default=str)
     try:
         return _look_once(play, row.id, kwargs, edited, *args)
-    except (DataError, OSError):  # the run's own check says which file is missing
+    except DataError, OSError:  # the run's own check says which file is missing
         return None
 
 

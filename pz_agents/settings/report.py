@@ -1,7 +1,5 @@
 """What pz tells the user about a run's settings: where they come from, and what may surprise."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ as left out. The command is called the same run only if nothing is left out but 
 its evaluation sets, a group size of 1 or the KL estimator.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

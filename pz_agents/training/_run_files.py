@@ -5,8 +5,6 @@ Files that hold only names and numbers have no version of their own: ``metrics.j
 ``config.json`` or ``manifest.json`` beside them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -57,7 +55,7 @@ def check_json_format(path: Path) -> None:
     """Refuse a JSON file of a later release. A missing or damaged file passes."""
     try:
         version = json.loads(path.read_bytes()).get(FORMAT_KEY)
-    except (OSError, ValueError, RecursionError, AttributeError):
+    except OSError, ValueError, RecursionError, AttributeError:
         return
     check_format(version, path)
 

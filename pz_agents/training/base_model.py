@@ -4,8 +4,6 @@ An adapter names its base by a path, and a run replaces its policy when it train
 files are linked into the new run's folder, or copied where the file system has no hard links.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -5,8 +5,6 @@ only decides where the run ends. Schedules and phases still follow the steps, so
 more minutes goes on as if it had not stopped.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

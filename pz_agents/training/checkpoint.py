@@ -8,8 +8,6 @@ for another process to play with are published the same way. A checkpoint whose 
 still has to be evaluated is *pending*: its manifest holds the step's metrics so far.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import json
 import logging
@@ -434,7 +432,7 @@ def _read_note(folder: Path, name: str) -> Any:
     """Return an entry of a folder's manifest; None where either is missing or damaged."""
     try:
         return _manifest(folder).get(name)
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Why a run has ended, as ``ending.json`` records it, and the command that trains it on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,7 +32,7 @@ def read_ending(folder: Path, settings: Any = None) -> Ending:
     """Return a finished run's ending. One without a record counts as having taken its `steps`."""
     try:
         return Ending(**read_json(folder / ENDING))
-    except (DataError, TypeError):
+    except DataError, TypeError:
         return Ending(settings.steps if settings else 0)
 
 

@@ -1,7 +1,5 @@
 """Recognises a full disk or an exhausted quota, whichever library failed to write."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

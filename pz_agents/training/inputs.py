@@ -6,8 +6,6 @@ a reward function that raised is the usual way to go on. Under ``files`` it has 
 the user's code has imported or read, and not written.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import os
@@ -293,7 +291,7 @@ def _find_code(place: str) -> str | None:
         return None
     try:
         spec = importlib.util.find_spec(place)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return None
     file = str(spec.origin) if spec is not None and spec.has_location else ""
     return file if file.endswith(".py") and not is_library_file(file) else None

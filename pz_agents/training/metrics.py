@@ -9,8 +9,6 @@ written as null and named under ``nan``. A monitor gets both files' metrics, and
 end a run. Nothing is sent anywhere unless the monitor's own settings say so. Plots need matplotlib.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import json

@@ -3,8 +3,6 @@
 Nothing is sent unless WANDB_MODE or TRACKIO_DIR say so.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import uuid

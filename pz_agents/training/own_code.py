@@ -1,7 +1,5 @@
 """Finds the user's files that a stored run names, and refuses those that came with the run."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -75,7 +73,7 @@ def _list_setting_files(run: Path) -> Iterator[Path]:
 def _read_texts(file: Path) -> list[str]:
     try:
         return [text for _, text in walk_texts(json.loads(file.read_bytes()))]
-    except (OSError, ValueError):  # whatever reads the settings reports it
+    except OSError, ValueError:  # whatever reads the settings reports it
         return []
 
 

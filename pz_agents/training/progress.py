@@ -6,8 +6,6 @@ leave out compilation and the verdict. A run in stages is estimated stage by sta
 steps differ in cost. A run that ends once it has converged shows its pace, and no time left.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import logging

@@ -6,8 +6,6 @@ where each value of ``config.json`` came from. With it, a setting or a preset th
 and now leaves out counts as a change, and is refused like any other.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shlex
@@ -34,7 +32,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_config_json, read_json, write_json
 from pz_agents.training.ending import has_open_length
 from pz_agents.training.moves import align_paths, find_moved
-from pz_agents.training.settings import RunSettings, SomeSettings, change_values
+from pz_agents.training.settings import RunSettings, change_values
 from pz_envs.errors import ConfigError, PzError
 
 ORIGINS = "origins.json"
@@ -104,12 +102,12 @@ def read_stored_run(config: Path, run: Path) -> StoredRun:
     try:
         stored: Any = upgrade_origins(read_json(home / ORIGINS)["origins"])
         origins = {tuple(name.split(".")): Origin(*stored[name].split(" ", 1)) for name in stored}
-    except (PzError, LookupError, TypeError, AttributeError):  # a run can do without the file
+    except PzError, LookupError, TypeError, AttributeError:  # a run can do without the file
         return StoredRun(values, {})
     return StoredRun(values, origins)
 
 
-def keep_stored_values(
+def keep_stored_values[SomeSettings: RunSettings](
     settings: SomeSettings, folder: Path, resume: str, *, is_shared: bool = False
 ) -> SomeSettings:
     """Return ``settings`` with what the run to resume has for all that the user does not give.
@@ -143,7 +141,9 @@ def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
     return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
 
 
-def _keep_values(stored: StoredRun, settings: SomeSettings) -> SomeSettings:
+def _keep_values[SomeSettings: RunSettings](
+    stored: StoredRun, settings: SomeSettings
+) -> SomeSettings:
     """Return ``settings`` with the stored values; raise ConfigError if the run cannot go on so."""
     changes = _list_changes(stored, settings, "")
     if not (kept := [change for change in changes if not _is_asked_for(change, stored, settings)]):

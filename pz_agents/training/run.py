@@ -10,8 +10,6 @@ alone, and a checkpoint is that whole state. So a run that was killed and called
 same bytes as one that was not.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import gc

@@ -1,7 +1,5 @@
 """Tells a run's folder from a user's, so that a run never overwrites what it has not written."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path
@@ -25,7 +23,7 @@ def is_run_folder(folder: Path) -> bool:
         if checkpoint.steps_in(folder / "checkpoints"):
             return any(folder.glob(f"checkpoints/step_*/{checkpoint.MANIFEST}"))
         settings = json.loads((folder / "config.json").read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     is_settings = isinstance(settings, dict) and settings.keys() >= {FORMAT_KEY, "algorithm"}
     return is_settings and not (folder / checkpoint.MANIFEST).exists()

@@ -4,8 +4,6 @@ Each line of ``warnings.jsonl`` and ``rollouts.jsonl`` has its step. A resumed r
 of the steps that it takes again. Both files have a bounded size, and reading them needs no torch.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

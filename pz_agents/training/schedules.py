@@ -6,8 +6,6 @@ the reward has not risen for a number of steps. A run ends early when a metric h
 for a number of values.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections import deque

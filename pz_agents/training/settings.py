@@ -4,11 +4,9 @@ Those of the algorithms with a world model are made of the same parts; they are 
 ``unizero.settings``, ``priorzero.settings`` and ``priorzero.ppo.settings``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import Annotated, Any, ClassVar, Literal, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 import pydantic
 
@@ -249,10 +247,9 @@ class RunSettings(Settings):
         return self.model_dump(mode="json", exclude=set(self.free) - budget)
 
 
-SomeSettings = TypeVar("SomeSettings", bound=RunSettings)
-
-
-def parse_sources(kind: type[SomeSettings], sources: Iterable[Source], name: str) -> SomeSettings:
+def parse_sources[SomeSettings: RunSettings](
+    kind: type[SomeSettings], sources: Iterable[Source], name: str
+) -> SomeSettings:
     """Validate what ``sources`` set, later ones over earlier ones; errors begin with ``name``."""
     values, origins = merge_sources(sources)
     if values.get("epochs") is not None and origins.get(("steps",), USER) != USER:
@@ -260,7 +257,7 @@ def parse_sources(kind: type[SomeSettings], sources: Iterable[Source], name: str
     return parse_settings(kind, values, name, _RESOLVED)._with_origins(origins)
 
 
-def change_values(
+def change_values[SomeSettings: RunSettings](
     settings: SomeSettings, values: Mapping[SettingPath, Any], origins: Origins
 ) -> SomeSettings:
     """Return ``settings`` with other ``values``, which have these ``origins``, validated again.

@@ -6,8 +6,6 @@ their worst, so a run exceeds it by one at most. Replies since the last checkpoi
 in ``.replies/``, and a resumed run gets them again without paying.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -9,8 +9,6 @@ A signal raises at once wherever that loses no whole step. Elsewhere it waits fo
 The budget in minutes drops a step in the same places, and the run then ends in good order.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

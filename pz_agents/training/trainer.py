@@ -4,8 +4,6 @@ A trainer must have these four, and ``player`` unless a language model plays alo
 method has a default. To read one, open ``llm_rl/trainer.py`` or ``priorzero/trainer.py``.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Loads the functions that a run's settings name, and calls the one for `eval_metrics`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

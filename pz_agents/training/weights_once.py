@@ -5,8 +5,6 @@ A checkpoint's training state leaves out the weights that its saved model holds 
 (Btrfs, XFS, ZFS). It is no hard link, because overwriting it would then destroy the checkpoint.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

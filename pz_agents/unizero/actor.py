@@ -4,8 +4,6 @@ The actor asks the prior and the world model, and hands their numbers to the roo
 (``unizero/root.py``). When the prior plays alone, nothing is searched.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The agent that plays with the world model of a UniZero run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

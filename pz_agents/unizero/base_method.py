@@ -1,7 +1,5 @@
 """In what the methods with a latent world model differ. The trainer and the agent call this."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple

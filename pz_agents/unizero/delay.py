@@ -1,7 +1,5 @@
 """Holds collected episodes back for some steps before they enter the replay (`off_policy`)."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections import deque

@@ -4,8 +4,6 @@ The trainers of UniZero and PriorZero each hold one ``LatentLearner``. Its files
 have the model, its target, the optimizer, the texts, the replay buffer and the run's counters.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Estimates what a latent world model takes of its GPU, for the memory plan."""
 
-from __future__ import annotations
-
 from pz_agents.unizero.settings import LatentSettings
 
 

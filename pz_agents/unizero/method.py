@@ -1,7 +1,5 @@
 """UniZero (Pu et al. 2024, arXiv 2406.10667): MCTS plays every turn; its visits are targets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path

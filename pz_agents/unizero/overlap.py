@@ -5,8 +5,6 @@ once and give the same results, if the search plays with a copy of the world mod
 under way between two steps, so evaluations and checkpoints need not know of the thread.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor

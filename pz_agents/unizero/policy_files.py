@@ -1,7 +1,5 @@
 """Builds a world model, and reads a trained one from a run's folder."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the replay in a run's checkpoint."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Iterator, Mapping, Sequence

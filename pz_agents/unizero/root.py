@@ -6,8 +6,6 @@ search, and ``select`` after it. Actors only supply the numbers.
 ``RootPolicy`` is the papers' root. ``ImprovedRoot`` is that of `root.mode=improve`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

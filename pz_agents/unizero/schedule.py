@@ -1,7 +1,5 @@
 """Counts the turns that were not learned from yet, and says how many updates are due for them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import NamedTuple

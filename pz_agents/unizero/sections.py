@@ -1,7 +1,5 @@
 """The settings' sections `exploring`, `frontier`, `tasks` and `improve`."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from pz_agents.config import Settings

@@ -1,7 +1,5 @@
 """Makes the replay's segment of an episode that was collected."""
 
-from __future__ import annotations
-
 import sys
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Settings of a run with a latent world model, in one game or several. Defaults: UniZero's."""
 
-from __future__ import annotations
-
 from typing import ClassVar, Literal, Self
 
 import pydantic

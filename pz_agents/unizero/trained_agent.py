@@ -1,7 +1,5 @@
 """The agent that plays with a trained world model, also in games that it was not trained on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, get_args
 

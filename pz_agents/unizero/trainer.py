@@ -4,8 +4,6 @@ Failed episodes are counted. The run ends only after several collections in a ro
 episode.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from functools import partial

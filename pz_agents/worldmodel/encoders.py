@@ -4,8 +4,6 @@ Without an encoder, the world model learns embeddings of a state's n-grams (``te
 (``latent_reader.py``). It always reads commands as n-grams: below the root they have no context.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from functools import cache, lru_cache

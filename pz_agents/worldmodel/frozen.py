@@ -1,7 +1,5 @@
 """The world model's layers as the search runs them: without gradients, one token at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple

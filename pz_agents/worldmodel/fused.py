@@ -6,8 +6,6 @@ does not depend on the other rows. A linear layer is one matrix [I + 1, O] with 
 a norm is [2, E]: weight and bias.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -12,8 +12,6 @@ products of the others are in 16-bit integers (``kernels.py``). Given the comman
 result of a root is then the same, bit for bit, whichever roots are searched with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -3,8 +3,6 @@
 The products themselves are in ``pz_agents/cpu/integer_products.py``. Everything runs on one thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -31,7 +29,7 @@ class IntegerProducts(TorchFunctionMode):
         """Return the result of a call of torch."""
         if func is functional.linear and len(args) == 3 and min(args[1].shape) >= _NARROWEST:
             rows, weight, bias = args
-            out = LinearWithGradient.apply(rows.flatten(0, -2), weight, bias)  # type: ignore[no-untyped-call]
+            out = LinearWithGradient.apply(rows.flatten(0, -2), weight, bias)
             return out.unflatten(0, rows.shape[:-1])
         return func(*args, **kwargs or {})
 
@@ -72,7 +70,7 @@ def gelu(rows: torch.Tensor) -> torch.Tensor:
     """Return GELU with tanh; on one thread of a CPU, by a kernel that is faster than torch's."""
     if not _suits_kernels(rows):
         return functional.gelu(rows, approximate="tanh")
-    out: torch.Tensor = _Gelu.apply(rows.reshape(-1, rows.shape[-1]))  # type: ignore[no-untyped-call]
+    out: torch.Tensor = _Gelu.apply(rows.reshape(-1, rows.shape[-1]))
     return out.view_as(rows)
 
 
@@ -80,7 +78,7 @@ def bag_means(table: torch.Tensor, ids: torch.Tensor, offsets: torch.Tensor) -> 
     """Return what ``torch.nn.EmbeddingBag`` does; on a CPU, its gradient needs no sorting."""
     if not _suits_kernels(table):
         return functional.embedding_bag(ids, table, offsets, mode="mean")
-    out: torch.Tensor = _BagMeans.apply(table, ids, offsets)  # type: ignore[no-untyped-call]
+    out: torch.Tensor = _BagMeans.apply(table, ids, offsets)
     return out
 
 

@@ -15,8 +15,6 @@ else in 16-bit integers on one thread of an x86 CPU; weights and losses stay in 
 skip steps past an episode's end. Numbers that come before a collapse are watched.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import io

@@ -12,8 +12,6 @@ is split over both (MuZero, appendix F). There is no label smoothing: it would p
 value towards 0.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import torch

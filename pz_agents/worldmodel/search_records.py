@@ -1,7 +1,5 @@
 """The record of a searched turn. The replay keeps it as it was, whatever the targets become."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -7,8 +7,6 @@ trains on from the weights of another cell, its ``start``.
 ``spec`` has a cell's fields and names, ``training`` its training settings, and ``ids`` its id.
 """
 
-from __future__ import annotations
-
 from pz_agents.models import change_folder
 from pz_agents.sdk._external import command_prefix
 from pz_bench.cell.contents import full_path, locate, locate_data

@@ -16,8 +16,6 @@ family that does not say, all files count that its arguments name or that lie in
 an environment that does not come with pz, its code counts as well.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Compares the data of cells by their tasks, whichever release and machine recorded the files."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Mapping

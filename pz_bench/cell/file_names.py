@@ -4,8 +4,6 @@ A file is named relative to each anchor that holds it: the working folder, the f
 the user's code, a path among the cell's arguments, or a package that Python can import.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import os

@@ -4,8 +4,6 @@ Neither holds a folder, a default or a library's version. A cell that differs fr
 those is kept, and marked.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -6,8 +6,6 @@ version are not in it. Two machines that would measure the same number give the 
 An id only names a new cell: ``given`` has what a stored one is found by.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

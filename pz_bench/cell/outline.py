@@ -6,8 +6,6 @@ record decides about all other files. The outline cannot be the name: two stores
 to cells with different helper modules, and ``merge`` would keep only one of them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ with a relative path, so the note is made again after the project has moved. A f
 as well has a history there, which tells the agent's writes from the user's edits.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

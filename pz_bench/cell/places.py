@@ -1,7 +1,5 @@
 """The paths in a cell's settings, and when two cells with files of one name are the same cell."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -5,8 +5,6 @@ option ``files`` lists them. A file that changed during a cell is output only fo
 stays as that cell left it, so a later edit always counts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

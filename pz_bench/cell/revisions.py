@@ -6,8 +6,6 @@ default needs no revision, since a cell stores its settings. Neither does a user
 hashed. The revisions are not beside their classes, so that a table need not import these.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Mapping

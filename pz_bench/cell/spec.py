@@ -1,13 +1,11 @@
 """What a cell measures, and the names that tables and messages give it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import pydantic
 
@@ -376,10 +374,7 @@ class Spec(CellSettings):
         return (self.player, self.model or "", short_name(self.env), str(self.seed), kwargs)
 
 
-_AnySpec = TypeVar("_AnySpec", bound=Spec)
-
-
-def mark_own_algorithm(spec: _AnySpec) -> _AnySpec:
+def mark_own_algorithm[AnySpec: Spec](spec: AnySpec) -> AnySpec:
     """Return ``spec`` with ``own_algorithm`` set where it names one; the user's file is run."""
     if spec.is_trained or not _is_algorithm(spec.algorithm):
         return spec

@@ -1,7 +1,5 @@
 """A trained cell's training settings: the row's `train`, with what the cell itself decides."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from typing import Any, get_args

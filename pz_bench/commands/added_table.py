@@ -1,7 +1,5 @@
 """The output of ``pz-bench add``: the new row's tests first, and then the table's files."""
 
-from __future__ import annotations
-
 import importlib.metadata
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``pz-bench add``: chooses the cells of a new row, and tests it against the published rows."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import shlex

@@ -1,7 +1,5 @@
 """What ``run`` says after cells of API models: what they cost, and why they may have scored low."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 

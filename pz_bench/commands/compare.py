@@ -6,11 +6,10 @@ paired on shared instances, p-values are those of the intervals' t tests, correc
 over the environments that the two sides share.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -94,7 +93,7 @@ def compare_sides(left: Side, right: Side) -> Compared:
             ours, theirs = (
                 scores.rounded(float(np.nanmean(scores.matrix(side, metric)))) for side in sides
             )
-            values = asdict(comparison) | {
+            values: dict[str, Any] = asdict(comparison) | {
                 "left": ours,
                 "right": theirs,
                 "shared_left": scores.rounded(float(paired.values.left.mean())),

@@ -4,8 +4,6 @@ It shows the settings that differ, the learning curves, and the paired verdict. 
 and nothing is played. What cannot be compared is named in the notes.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator, Mapping, Set

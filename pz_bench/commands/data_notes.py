@@ -1,7 +1,5 @@
 """Says which columns lack their data or their engine, and gives one command for all downloads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What ``pz-bench doctor`` checks: packages, disk space, and which environments can be played."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import itertools
 import os

@@ -3,8 +3,6 @@
 As in ``cli.py``, imports wait until a command runs.
 """
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import Annotated

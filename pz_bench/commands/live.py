@@ -5,8 +5,6 @@ a pause many times as long, which bounds its share of the time at any size of ma
 cannot be written never ends a run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -1,7 +1,5 @@
 """What ``pz-bench run`` and ``pz_bench.run`` share: from a selection to finished cells."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The lines that ``run`` and ``plan`` print about their cells, before and after measuring."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The options that several commands of ``pz-bench`` share. It imports nothing slow."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The command ``plan``: estimates a selection of cells, and starts none."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Sequence

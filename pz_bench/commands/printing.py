@@ -1,7 +1,5 @@
 """How the commands of ``pz-bench`` print. It imports nothing slow."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes and prints leaderboards, for the commands ``run`` and ``report``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The command ``regrade``: grades the one-turn cells of a store again, and says what moved."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path

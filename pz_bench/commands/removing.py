@@ -1,7 +1,5 @@
 """``pz-bench remove``: takes a row out of a suite's list. No result is deleted."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 They are played as ``pz-bench run -a RUN`` plays them, in a store that is deleted afterwards.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

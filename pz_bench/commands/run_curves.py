@@ -1,7 +1,5 @@
 """The learning curves of two runs on common axes, for a terminal and as a picture."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple

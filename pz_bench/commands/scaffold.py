@@ -4,8 +4,6 @@ What is written plays at once and can be measured unchanged, by its file or, onc
 name. Nothing is overwritten.
 """
 
-from __future__ import annotations
-
 import re
 from importlib import resources
 from pathlib import Path

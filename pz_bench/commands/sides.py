@@ -1,7 +1,5 @@
 """The cells that a name on the command line means: a row, a player, a model, or a cell's id."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections import Counter

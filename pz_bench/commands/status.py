@@ -381,7 +381,7 @@ def _last_line(path: Path) -> Mapping[str, Any]:
             file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
             lines = file.read().split(b"\n")[:-1]
         values = json.loads(lines[-1]) if lines else {}
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return values if isinstance(values, dict) else {}
 

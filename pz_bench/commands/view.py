@@ -3,8 +3,6 @@
 An argument is a name as ``compare`` takes it, and after a colon the number of an episode.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterator, Sequence

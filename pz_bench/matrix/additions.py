@@ -4,9 +4,6 @@ A new algorithm plays the matrix's tasks, with the models and settings of a row 
 its scores are paired with the others. A new environment is played by the matrix's algorithms.
 """
 
-from __future__ import annotations
-
-import inspect
 import itertools
 from collections.abc import Mapping, Sequence
 from contextlib import closing
@@ -25,6 +22,7 @@ from pz_bench.matrix import Matrix, Row, expand, parse_matrix
 from pz_bench.matrix.expansion import locate_agent, match_names, rows_on
 from pz_bench.matrix.names import is_glob, match_environments
 from pz_envs import catalog
+from pz_envs._arguments import read_signature
 from pz_envs._fetching import missing_for
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
@@ -168,7 +166,7 @@ def _fit_options(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:
     def is_valid(given: Mapping[str, Any]) -> bool:
         try:
             type(defaults).model_validate({**defaults.model_dump(), **given})
-        except (pydantic.ValidationError, ConfigError):
+        except pydantic.ValidationError, ConfigError:
             return False
         return True
 
@@ -201,7 +199,7 @@ def _drop_foreign_kwargs(spec: CellSpec) -> CellSpec:
     target = None if spec.is_trained or spec.run_method else load_object(spec.algorithm)
     takes = {}
     if callable(target) and not isinstance(target, CallableAgent):
-        takes = dict(inspect.signature(target).parameters)
+        takes = dict(read_signature(target).parameters)
     if any(item.kind is item.VAR_KEYWORD for item in takes.values()):
         return spec
     kept = {name: value for name, value in spec.agent_kwargs.items() if name in takes}

@@ -1,7 +1,5 @@
 """Says why a finished cell is measured again, and marks those that a run does not select."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -1,10 +1,7 @@
 """From a matrix to its cells, and from names and globs to some of these cells."""
 
-from __future__ import annotations
-
 import fnmatch
 import functools
-import inspect
 import itertools
 import json
 import math
@@ -50,6 +47,7 @@ from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_bench.runner.evaluation import agent_kwargs_of
 from pz_bench.runner.node import model_of
 from pz_envs import catalog, datasets
+from pz_envs._arguments import read_signature
 from pz_envs._fetching import missing_for
 from pz_envs._inspection import find_turn_limit
 from pz_envs._records.splits import warn_once
@@ -424,7 +422,7 @@ def _play_like(
         )
     cell = {"algorithms": (peer,), "environments": (values["env"],), "models": (values["model"],)}
     trained, _ = next(_expand_row(matrix, row.model_copy(update=cell), where, "", {}))
-    takes = inspect.signature(load_object(values["algorithm"])).parameters
+    takes = read_signature(load_object(values["algorithm"])).parameters
     played = {name: value for name, value in agent_kwargs_of(trained).items() if name in takes}
     return {**played, **values.get("agent_kwargs", {})}
 

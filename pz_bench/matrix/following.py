@@ -5,9 +5,6 @@ decoding. The other rows take the limits of the column's first run, and the mode
 from also takes that run's decoding. What the matrix gives stays, and so does a published protocol.
 """
 
-from __future__ import annotations
-
-import inspect
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -22,6 +19,7 @@ from pz_agents.training.verdict import count_verdict_episodes
 from pz_bench.cell import CellSpec, canonical, training_settings
 from pz_bench.runner.evaluation import LIMITS, policy_of
 from pz_envs import catalog
+from pz_envs._arguments import read_signature
 
 Games = Mapping[str, Sequence[Mapping[str, Any]]]
 """By a column's ``Filled.game``, the arguments that its runs add: one mapping for each game."""
@@ -83,7 +81,7 @@ def train_in_column(spec: CellSpec) -> CellSpec:
     if not added:
         return spec
     row = catalog.find(spec.env)
-    parameters = inspect.signature(catalog.load_object(row.entry_point)).parameters
+    parameters = read_signature(catalog.load_object(row.entry_point)).parameters
     defaults = {name: item.default for name, item in parameters.items()} | dict(row.kwargs)
     kwargs = {name: defaults[name] for name in added if name in defaults}
     train = {**spec.train, "env_kwargs": kwargs | spec._training_env_kwargs}

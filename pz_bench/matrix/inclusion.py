@@ -1,7 +1,5 @@
 """Adds the rows, tables and display names of one matrix to another, and removes them again."""
 
-from __future__ import annotations
-
 from pz_bench.layout import TableLayout
 from pz_bench.matrix.schema import Matrix
 

@@ -1,7 +1,5 @@
 """The names that a matrix gives to rows and columns of its table. They are in no cell's id."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

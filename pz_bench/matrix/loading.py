@@ -1,7 +1,5 @@
 """Reads a matrix by name or file, and applies ``--set`` to it."""
 
-from __future__ import annotations
-
 import copy
 import json
 import os

@@ -1,7 +1,5 @@
 """Which environments a matrix's patterns name, and which cells its `adjust` and `exclude` cover."""
 
-from __future__ import annotations
-
 import fnmatch
 from collections.abc import Sequence
 

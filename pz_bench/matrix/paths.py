@@ -3,8 +3,6 @@
 Only code, players, models and data are looked for there. Any other path may be an output.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A row's ``presets``: training presets, written out as the settings of its cells."""
 
-from __future__ import annotations
-
 from pz_agents.algorithms import is_algorithm
 from pz_agents.config.origins import merge_sources
 from pz_agents.methods import list_preset_names

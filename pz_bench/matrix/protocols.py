@@ -1,7 +1,5 @@
 """What a matrix with a protocol needs before it runs: its prompts, its data, its list of games."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence

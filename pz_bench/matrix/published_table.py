@@ -4,8 +4,6 @@ Tasks, limits and seeds are read from the table's stored cells, not from its mat
 changed since. A published cell is never measured, replaced or relabelled.
 """
 
-from __future__ import annotations
-
 import contextlib
 import filecmp
 import fnmatch

@@ -1,7 +1,5 @@
 """From the options of ``run`` and ``plan`` to a matrix, and to the cells of it that they select."""
 
-from __future__ import annotations
-
 import fnmatch
 import json
 import os

@@ -1,7 +1,5 @@
 """Keeps an override such as ``train.options.beta`` from unselected cells that would refuse it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pz_agents.sdk.loading import complete_name

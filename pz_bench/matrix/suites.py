@@ -1,7 +1,5 @@
 """Keeps a suite's list of cells up to date when a matrix, or a part of one, is run."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path

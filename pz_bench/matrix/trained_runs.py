@@ -1,7 +1,5 @@
 """A trained run's folder in the place of an agent: it plays, and nothing is trained again."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 Each finding is a line for ``plan`` and ``run`` to print. None of them stops a command.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

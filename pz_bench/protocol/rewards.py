@@ -1,7 +1,5 @@
 """The reward function of the matrix `alfworld-rl`. Stored cells name this module."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import fmean
 from typing import Any

@@ -1,7 +1,5 @@
 """The keys under ``protocol`` and ``leaderboard`` in a matrix file."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """The reward functions of `alfworld-rl` and `webshop-rl`. An edit gives their cells new ids."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pz_agents.types import Trajectory

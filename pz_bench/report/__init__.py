@@ -4,8 +4,6 @@
 no date, no folder of this machine, one order, numbers rounded once.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Compares written leaderboard files with what their store gives, and says what differs."""
 
-from __future__ import annotations
-
 import io
 import json
 import math
@@ -27,7 +25,7 @@ def read_written(path: Path) -> dict[str, Any] | None:
     """
     try:
         values = json.loads(path.read_bytes())
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return None
     if not isinstance(values, dict):
         return None
@@ -52,7 +50,7 @@ def file_differences(
     if written is not None:
         try:
             changes = number_differences(written, json.loads(contents[path.name]))[:_MOST_EXAMPLES]
-        except (KeyError, TypeError, AttributeError):
+        except KeyError, TypeError, AttributeError:
             written = None  # no leaderboard; comparing the bytes names the file
     if written is not None and written.get(FORMAT_KEY) != FORMAT_VERSION:
         head = f"{path} was written by an earlier release, with another layout."
@@ -114,6 +112,6 @@ def _is_same(path: Path, content: bytes) -> bool:
 
     try:
         old, new = (imread(io.BytesIO(data)) for data in (written, content))
-    except (OSError, SyntaxError):  # Pillow raises both for what is no whole PNG
+    except OSError, SyntaxError:  # Pillow raises both for what is no whole PNG
         return False
     return old.shape == new.shape and bool((old != new).any(-1).mean() < _MOVED_PIXELS)

@@ -3,8 +3,6 @@
 Outside ``reuse_drawings`` every plot is drawn. This file does not import matplotlib.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import hashlib

@@ -5,8 +5,6 @@ cells in any order give the same leaderboard. Names, ranks, learning curves and 
 each have a module beside this one.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ A table's JSON file is written first, and marks the files beside it as that tabl
 one, only the live page is pz's.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from pathlib import Path

@@ -14,8 +14,6 @@ check in ``node_needs.py``. Ray keeps a cell waiting until a node has room for i
 lost with its node starts again, and never fails for that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math

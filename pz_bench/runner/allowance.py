@@ -5,8 +5,6 @@ store's ledger tells them whose bills to read again, whichever command measures 
 requests must fit at their worst, so all commands together pass a limit by one request at most.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -4,8 +4,6 @@ The cell's own agent writes its prompts for the turns of scripted episodes, and 
 them. A user's agent is not run, since it may have its own client: ``zeroshot`` stands for it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """What is known of a cell beside its episodes: trained tasks, warnings, the hash of its weights."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging

@@ -9,7 +9,6 @@ writing this cell, 76 trained with ranks or engines and to be evaluated by a pro
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import gc
 import json
@@ -68,6 +67,7 @@ from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import Locked, write_atomic
 from pz_envs.imports import collect_rarely
+from pz_envs.platforms import skip_collection_at_exit
 from pz_envs.process_child import encode, receive
 
 if TYPE_CHECKING:
@@ -490,7 +490,7 @@ def run(connection: object, folder: str, stays: bool = False) -> int:
     """Measure the cell in ``folder``, and with ``stays`` the next one; returns the exit code."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    atexit.register(gc.freeze)  # else Python takes seconds to take torch's modules apart
+    skip_collection_at_exit()
     if gpus := os.environ.get(CUDA):
         _logger.info("starts on GPUs %s", gpus)
     else:

@@ -3,8 +3,6 @@
 A model that cannot be had keeps only its own cells from running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from pz_agents.errors import ModelError

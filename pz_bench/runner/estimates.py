@@ -5,8 +5,6 @@ Tokens follow from a cell's own settings and from assumptions, unless the plan h
 the seed) was measured. Tables show no estimate, and no limit is held against one.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple

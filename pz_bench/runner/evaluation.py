@@ -1,7 +1,5 @@
 """A cell's ``Evaluation``: the matrix's tasks and limits, and the decoding of the run's verdict."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ inherits nothing from the cell before it, and keeps its own journal. A copy has 
 its own, and ends as any Python program does, which flushes the user's files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import os

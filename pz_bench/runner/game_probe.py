@@ -4,8 +4,6 @@ The expert, random commands and a player that only looks around play the first h
 game that asks an API model of its own, such as a judge, is refused that request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

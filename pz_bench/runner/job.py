@@ -1,7 +1,5 @@
 """One cell of a run: its state, and the GPUs that it needs."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Mapping

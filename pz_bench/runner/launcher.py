@@ -7,8 +7,6 @@ at a time, and none after a cell that failed or left an environment hanging. On 
 share no process are forked from one that has imported pz (``fork_server.py``).
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import sys

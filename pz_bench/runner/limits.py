@@ -8,8 +8,6 @@ and tokens before every request (``allowance.py``).
 Cells that other commands measure in the same store count like the command's own.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

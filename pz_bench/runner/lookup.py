@@ -5,8 +5,6 @@ to the same. Its defaults, its libraries and its revisions may differ.
 A cell with a record of its files is compared by its outline and by that record.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import os

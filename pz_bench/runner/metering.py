@@ -7,8 +7,6 @@ A stopped cell waits for its open requests. It also logs each reply, so that its
 are replayed without new requests when it resumes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -7,8 +7,6 @@ GPUs and host memory allow.
 On a machine without GPUs none are counted. Two commands on one machine do not know of each other.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ That is what a training run needs, and also the store, the working folder, each 
 the keys of its API models. Only whether a key is set is compared.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

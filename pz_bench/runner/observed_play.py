@@ -4,8 +4,6 @@ Programs and API models keep a record of every request. A user's class with a lo
 watched while it plays; pz's own agents sample such a model as their settings say.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """What ``pz-bench plan`` prints: each cell's estimate and GPUs, as text or for JSON."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Which cells are pending: those wanted, against the store and what this machine can run."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ Prompts are written by the cell's own template or prior, with the model's tokeni
 loaded and no server is asked. A user's game is played; a user's agents and priors are not run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import statistics

@@ -1,7 +1,5 @@
 """Plays an environment by a cell's ``tasks`` and ``protocol``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Estimates an episode's tokens by rendering the protocol's prompt for turns of a typical size."""
 
-from __future__ import annotations
-
 import functools
 import json
 from collections import defaultdict

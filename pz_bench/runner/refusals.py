@@ -1,7 +1,5 @@
 """Names the cells whose training would be refused, before any model or game is loaded."""
 
-from __future__ import annotations
-
 from pz_agents.algorithms import ALGORITHMS
 from pz_agents.commands.start_check import check_start
 from pz_bench.cell import CellSpec, training_settings

@@ -6,8 +6,6 @@ with the id for that file takes the cell's place in its suites. An episode that 
 agent graded itself, stays as it is.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

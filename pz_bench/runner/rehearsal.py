@@ -1,7 +1,5 @@
 """Rehearses the cells of a matrix, so that their plan rests on measured tokens."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace

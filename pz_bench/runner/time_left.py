@@ -5,8 +5,6 @@ cell but for the seed) in this run. Without these, a training takes that of the 
 and an evaluation that of the other evaluations, or none before the first of them has a speed.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 

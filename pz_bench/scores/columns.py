@@ -1,7 +1,5 @@
 """The columns of the table that each environment has, one for each number of a ``Score``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

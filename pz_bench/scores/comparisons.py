@@ -1,10 +1,8 @@
 """Paired comparisons of two rows of a leaderboard, and their correction for multiple tests."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 import numpy as np
 
@@ -134,9 +132,6 @@ def comparison_cells(
         number(str(comparison.instances), comparison.instances),
         number(f"{seeds}, add {needed}" if needed else seeds, comparison.seeds),
     )
-
-
-AnyComparison = TypeVar("AnyComparison", bound=Comparison)
 
 
 class Paired(NamedTuple):
@@ -289,7 +284,7 @@ def compare_pairs(pairs: Sequence[Paired], weights: Sequence[float]) -> Comparis
     )
 
 
-def correct(found: Sequence[AnyComparison]) -> list[AnyComparison]:
+def correct[AnyComparison: Comparison](found: Sequence[AnyComparison]) -> list[AnyComparison]:
     """Return the comparisons with p-values corrected by Holm's method over all that are tested."""
     corrected = iter(stats.holm([comparison.p for comparison in found if comparison.is_tested]))
     return [

@@ -3,8 +3,6 @@
 Cells record it. For those of earlier releases it is read from their settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Who has a rank. ``list_reasons`` alone decides it, and every format shows its reasons."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The results of cells as a matrix of seeds by instances, which scores and comparisons share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace

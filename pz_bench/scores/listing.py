@@ -1,7 +1,5 @@
 """Whether the player of a cell was given the admissible commands."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from pz_agents.prompting.conversation import TEMPLATES, for_family

@@ -5,8 +5,6 @@ for the highest. So every statistic works as it does for shares, a failed episod
 worst, and a constant added to all returns changes nothing. Tables show the returns themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A measured and a published mean are always over the same games. Values are shares of one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from statistics import fmean
 from typing import NamedTuple

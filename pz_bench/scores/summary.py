@@ -1,7 +1,5 @@
 """The score of one row on one environment, with its interval and what its episodes cost."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ IQM and performance profiles follow Agarwal et al. 2021 ("Deep RL at the edge of
 precipice") and equal those of the rliable package on the same inputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

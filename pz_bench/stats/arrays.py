@@ -1,7 +1,5 @@
 """Results as arrays of seeds by instances, and their sums over clusters of instances."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 
 import numpy as np

@@ -5,8 +5,6 @@ from each side's seeds and a part from the instances. Environments that were pla
 training runs, or on the same tasks, vary together and are not counted as independent.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import math

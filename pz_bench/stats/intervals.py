@@ -4,8 +4,6 @@ Seeds and instances are two crossed sources of chance, and an interval that igno
 narrow. Instances that share an origin count as one cluster.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """``cell.json``: what a cell is and how it stands, from its creation until it is sealed."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -301,7 +299,7 @@ def peek_status(runs: Path, identifier: str) -> Status | None:
             status: Status = parse_versioned(file.read(), path)["status"]
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return read_cell(cell_folder(runs, identifier)).status  # which says what is wrong
     return status
 
@@ -310,7 +308,7 @@ def read_progress(folder: Path) -> Mapping[str, Any]:
     """Return how far a cell's process says it is; empty where nothing runs."""
     try:
         values = json.loads((folder / PROGRESS).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     if not isinstance(values, dict):
         return {}

@@ -4,8 +4,6 @@ A score is the mean over episodes, and the draws of one task are a cluster of it
 whose evaluation records a mean over tasks counts each task once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from pz_agents.rollout.evaluation import Evaluation

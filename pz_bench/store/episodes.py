@@ -1,7 +1,5 @@
 """Evaluated episodes: what is kept of one, and the log ``episodes.jsonl`` of a cell."""
 
-from __future__ import annotations
-
 import functools
 import math
 import os
@@ -107,7 +105,7 @@ def record(
     """Return what is kept of a finished episode; see ``record_turns`` for the decoders."""
     # What the two have in common has one name.
     names = (item.name for item in fields(EpisodeRecord) if hasattr(trajectory, item.name))
-    values = {name: getattr(trajectory, name) for name in names} | {
+    values: dict[str, Any] = {name: getattr(trajectory, name) for name in names} | {
         "episode": episode,
         "success": bool(trajectory.success),
         "score": float(trajectory.score),

@@ -5,8 +5,6 @@ changed if no chain of cells' writes leads from the content that a cell saw to t
 A cell that reads an index which another has built depends on the index's sources too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -5,8 +5,6 @@ has flushed its files, the runner folds the journal into the record. The journal
 program or a compiled library opens. If one ran, the files in the code's folders count as read.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json

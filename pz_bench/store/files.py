@@ -1,7 +1,5 @@
 """The names of a store's files, and the JSON in them with its format version."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import json
@@ -9,7 +7,7 @@ import shlex
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic_core import from_json
 
@@ -25,7 +23,6 @@ TRAIN = "train"
 
 VERSIONED = {FORMAT_KEY: FORMAT_VERSION}
 
-Parsed = TypeVar("Parsed")
 
 _parsed: contextvars.ContextVar[dict[tuple[Path, bytes], Any] | None] = contextvars.ContextVar(
     "parsed", default=None
@@ -73,7 +70,7 @@ def reuse_parsed_files() -> Iterator[None]:
         _parsed.reset(token)
 
 
-def parse_file(path: Path, parse: Callable[[Path, bytes], Parsed]) -> Parsed:
+def parse_file[Parsed](path: Path, parse: Callable[[Path, bytes], Parsed]) -> Parsed:
     """Read a file and parse it; ``parse`` takes its path and its bytes."""
     key = path, path.read_bytes()
     if (known := _parsed.get()) is None:
@@ -112,7 +109,7 @@ def parse_json(text: str | bytes) -> Any:
             raise ValueError("it is nested too deeply") from None
 
 
-def parse_lines(
+def parse_lines[Parsed](
     path: Path, cell: Path, parse: Callable[[bytes], Parsed]
 ) -> Iterator[tuple[Parsed, int]]:
     """Yield what each line of a log holds and its length; a torn last line is left out.

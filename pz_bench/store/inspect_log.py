@@ -1,7 +1,5 @@
 """A cell as an evaluation log of Inspect AI (format version 2), for its viewer and its tools."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Checks that a store's files are as they were written, and that this release can read them."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -10,8 +10,6 @@ A packed store has only the scores of most episodes. A merge never loses a trans
 keeps it from whichever store has it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

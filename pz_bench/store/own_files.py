@@ -51,7 +51,7 @@ def _read_split(spec: CellSpec) -> SplitNote | None:
 
     try:
         return describe_split(spec.env, spec.env_kwargs)
-    except (ConfigError, DataError):
+    except ConfigError, DataError:
         if spec.env == QUESTIONS_ENV:
             raise
         return None  # the cell fails with this error; the other cells of its matrix still run

@@ -6,8 +6,6 @@ viewer. Weights, checkpoints and logs are left out, and absolute paths become re
 The same store gives the same bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

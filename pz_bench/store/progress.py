@@ -1,7 +1,5 @@
 """A running cell's report of its progress: the time left, and whether a rate limit holds it."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

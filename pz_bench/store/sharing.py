@@ -9,8 +9,6 @@ files. So nothing is counted twice, and each command counts its own matrix at it
 The folder holds no result. It can be deleted while no command runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

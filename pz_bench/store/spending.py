@@ -5,8 +5,6 @@ format 5 has five. A program's other models, such as a judge, have ``spending-HA
 hash is of the spec without its transport options; before format 8 it was of the whole spec.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path
@@ -41,7 +39,7 @@ def _list_specs(folder: Path, model: str) -> list[str]:
     """Return the specs with which a stored cell names ``model``."""
     try:
         texts = set(texts_in(json.loads((folder / CELL).read_bytes())))
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return []
     texts |= {text.rpartition(" ")[0] for text in texts}  # in the identity, a hash follows
     return [text for text in texts if drop_transport(text) == model]
@@ -50,7 +48,7 @@ def _list_specs(folder: Path, model: str) -> list[str]:
 def _read_counts(path: Path) -> Spending | None:
     try:
         counts = json.loads(path.read_bytes())
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return None
     if not isinstance(counts, list) or not all(type(n) is int and 0 <= n < 2**63 for n in counts):
         return None

@@ -1,7 +1,5 @@
 """``suites/<name>.json``: the cells of one leaderboard, in order."""
 
-from __future__ import annotations
-
 import functools
 import json
 from dataclasses import dataclass, replace

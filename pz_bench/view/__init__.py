@@ -5,8 +5,6 @@ its reasoning folded, the action read from it, reward and score, tokens with the
 heat, the visits of a search, and a sample of training rollouts.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

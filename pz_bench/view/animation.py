@@ -1,7 +1,5 @@
 """Episodes as an animated GIF: a frame for each turn, with what the agent saw and weighed."""
 
-from __future__ import annotations
-
 import io
 import textwrap
 from collections.abc import Iterator, Sequence

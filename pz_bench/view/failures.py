@@ -1,7 +1,5 @@
 """How episodes went: their scores, and counts of those without success; pure functions."""
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

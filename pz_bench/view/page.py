@@ -1,7 +1,5 @@
 """Episodes as one HTML file that needs nothing else, and as JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The requests of a turn as text, for the terminal and the page."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

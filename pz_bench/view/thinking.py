@@ -3,8 +3,6 @@
 A user's agent may put anything into its notes, so what has another shape is passed over.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ may stand in a record (``{"target": [...]}``, ``{"value": ..., "aliases": [...]}
 gives alternatives. A list of numbers, single signs or LaTeX gives the parts of one answer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Collection

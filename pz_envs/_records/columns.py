@@ -1,7 +1,5 @@
 """Finds a row's columns by name, whatever their letter case and spacing."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Iterable, Mapping

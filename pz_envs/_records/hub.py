@@ -5,8 +5,6 @@ fails, a cached copy is used only if it is known to be whole: ``datasets`` finis
 ``hf download`` left every file of the repository's listing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re
@@ -87,7 +85,7 @@ def _find_whole_snapshot(repository: str) -> str | None:
     try:
         listing = hub.get_cached_repo_tree(repository, repo_type="dataset")
         folder: str = hub.snapshot_download(repository, repo_type="dataset", local_files_only=True)
-    except (OSError, ValueError, hub.errors.CachedRepoTreeNotFoundError):
+    except OSError, ValueError, hub.errors.CachedRepoTreeNotFoundError:
         return None
     return folder if all(Path(folder, file.path).is_file() for file in listing) else None
 

@@ -5,8 +5,6 @@ messages, as in Open-Reasoner-Zero's files, gets the column ``conversations``. A
 object may hold its rows in a list such as ``data``, or by column as pandas writes them.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

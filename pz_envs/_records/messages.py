@@ -6,8 +6,6 @@ that is context only. The forms of OpenAI, Anthropic, ShareGPT, LLaMA-Factory an
 A role or a part of a message that has no place in this form is refused, never dropped.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import re
@@ -62,7 +60,7 @@ def parse_nested(value: Any, column: str) -> Any:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # about unknown escapes
             return parse_json(json.dumps(ast.literal_eval(literal)))
-    except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
+    except ValueError, SyntaxError, TypeError, MemoryError, RecursionError:
         raise RowError(problem) from None
 
 

@@ -1,7 +1,5 @@
 """One row of a data file with its position, and the limits that every container keeps."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 MAX_FILE_BYTES = 8 * 2**30

@@ -4,8 +4,6 @@ A file's suffix says whether it is text. A folder or a hub data set may come wit
 (``train.parquet`` beside ``test.parquet``). Then only the part that is named so is trained on.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import logging

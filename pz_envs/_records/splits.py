@@ -5,13 +5,11 @@ or order, rows that are added move no others, and a repeated question is never o
 where the hashes leave one side empty is one question moved there.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import unicodedata
 from collections.abc import Mapping, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from pz_envs._records.sources import Split, choose_parts
 from pz_envs.errors import ConfigError, did_you_mean
@@ -29,12 +27,11 @@ MIN_QUESTIONS = 10
 SPLIT_RULE = {"split": "by-content-1"}
 """Joins the hash of a file that is split, so that results on the whole file keep other ids."""
 
-Item = TypeVar("Item")
 
 _logger = logging.getLogger(__name__)
 
 
-class Selection(NamedTuple, Generic[Item]):
+class Selection[Item](NamedTuple):
     """The rows of one split.
 
     total: how many rows there are in both splits; 0 where the source came with its own splits.
@@ -61,7 +58,7 @@ def question_key(
     return derive_seed("held-out", "".join(unicodedata.normalize("NFKC", text).casefold().split()))
 
 
-def select_split(
+def select_split[Item](
     items: Sequence[Item],
     keys: Sequence[int],
     split: Split,

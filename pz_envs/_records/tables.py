@@ -5,8 +5,6 @@ caller knows. Titles above it, empty rows and repeated headers are passed over. 
 text file is the one that gives that header. Cells of a text file stay text: ``007`` is not 7.
 """
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import datetime
@@ -152,7 +150,7 @@ def scan_workbook(path: Path, known: Collection[str]) -> Iterator[Record]:
             book = openpyxl.load_workbook(file, read_only=True, data_only=True)
             rows = _read_best_sheet(path, book, known)
         _check_size(path, sum(len(c) for _, cells in rows for c in cells if isinstance(c, str)))
-    except (DataError, MemoryError):
+    except DataError, MemoryError:
         raise
     except Exception as error:  # openpyxl passes on whatever its zip and XML parsers raise
         raise DataError(

@@ -4,8 +4,6 @@ UTF-8, UTF-16 and UTF-32 are read, with or without a byte order mark. Other enco
 apart, so a row with such bytes is reported and never guessed.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

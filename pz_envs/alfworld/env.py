@@ -6,8 +6,6 @@ Success means that the goal of the game's PDDL problem holds; nothing else score
 not admissible answers "Nothing happens." and is an invalid step.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Mapping, Sequence

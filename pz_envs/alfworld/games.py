@@ -7,8 +7,6 @@ reads its index alone. Games are sorted by name, never in the order of a directo
 is the first word of the task's folder. Unsolvable games are left out, as the original does.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import itertools
@@ -183,7 +181,7 @@ def _is_usable(cached: Path, path: Path, split: Split) -> bool:
             return True
     except NewerFormatError:
         raise
-    except (DataError, ValueError):  # absent or damaged
+    except DataError, ValueError:  # absent or damaged
         return False
     # Earlier releases wrote no number, and mixed `valid_train` in where a source has all splits.
     return path.name in (split, f"games_{split}.tar.xz")

@@ -6,8 +6,6 @@ that maps ``<split>/<task>/<trial>`` to a list of goals. The workers' spelling i
 without a goal is an error; its template never stands in.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json

@@ -5,8 +5,6 @@ its task needs where the task is not yet done, and everything else at random whe
 record holds the problem, pz's own wording and the planner's walkthrough.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib.util
 import itertools

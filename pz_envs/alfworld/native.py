@@ -7,8 +7,6 @@ can be examined (the domain's other branch has a misprinted type), a thing put d
 place it was taken from shows up "next to" it, and things of a kind are numbered from the last id.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import itertools

@@ -12,8 +12,6 @@ facts in sorted order, different variables for different things.
 Anything else is refused, never guessed at, and nothing in a file is ever executed.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json
@@ -21,11 +19,10 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from pz_envs.errors import DataError
 
-Expression: TypeAlias = "str | list[Expression]"
+type Expression = "str | list[Expression]"
 Fact = tuple[str, ...]
 Atom = tuple[str, tuple[str, ...]]
 """A predicate and its terms: variables and names of things."""

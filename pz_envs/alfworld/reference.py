@@ -7,8 +7,6 @@ expressions of a grammar as Python, so that a game file is a program; here they 
 (names, their text attributes, strings, ``+`` and ``or``) and anything else is refused.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 from collections.abc import Mapping
@@ -185,7 +183,7 @@ def _value(node: ast.expr, variables: Mapping[str, Any]) -> Any:
 
 
 def _derive(symbol: Any, context: Any = None) -> list[Any]:
-    """Stand in for ``EvalSymbol.derive``, which evaluates (and fails so from Python 3.13 on)."""
+    """Stand in for ``EvalSymbol.derive``, whose ``eval`` fails in today's Python."""
     textgen = require("textworld.envs.pddl.textgen", _INSTALL)
     variables = (context or symbol.context)["variables"]
     return [textgen.TerminalSymbol(evaluate(symbol.expression, variables))]

@@ -6,8 +6,6 @@ plans in the same way, but believes that a thing which was not seen yet is at th
 that was not looked at yet. After each command it sees more and plans anew.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping, Set
 

@@ -1,7 +1,5 @@
 """A game of TextArena with its own texts and rules; ``rules.py`` says how it is scored."""
 
-from __future__ import annotations
-
 import json
 import re
 import warnings
@@ -120,7 +118,7 @@ class ArenaEnv(TextEnv):
             return self._unreadable(self._outcome, complaint)
         try:
             return self._play(command if "[" in command else f"[{command}]")
-        except (ValueError, LookupError, ArithmeticError):  # some games trip over odd moves
+        except ValueError, LookupError, ArithmeticError:  # some games trip over odd moves
             self._replay(self._game_seed, self._history)
             return self._unreadable(self._outcome, "The game could not read that move.")
 

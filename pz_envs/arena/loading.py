@@ -1,7 +1,5 @@
 """Makes TextArena's games without its side effects: downloads, API calls, global random numbers."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import importlib.util

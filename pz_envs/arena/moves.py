@@ -1,7 +1,5 @@
 """What TextArena does not tell: the commands of a game, and players for some games."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import random

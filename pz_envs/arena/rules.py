@@ -4,8 +4,6 @@ A win scores the maximum. Any other end scores the game's partial credit c, coun
 c0 that it gives before the first move: (c - c0) / (1 - c0). So doing nothing scores 0.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The reward and the end of an episode are minigrid's. A command that is not liste
 costs no low-level step. A snapshot holds the level, its seed and the actions so far.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ It first finds what stands in the way of the mission: a locked door, a thing in 
 hands. Then it searches for few commands that reach this nearer goal.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections.abc import Set

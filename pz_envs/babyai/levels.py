@@ -1,7 +1,5 @@
 """BabyAI's levels in ``minigrid``: makes them, and reads their state. Only this file imports it."""
 
-from __future__ import annotations
-
 import functools
 import os
 import pickle

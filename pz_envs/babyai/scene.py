@@ -5,8 +5,6 @@ visible cells. Commands are spelled as in AgentGym. minigrid plays them and pays
 only lets the expert look ahead.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

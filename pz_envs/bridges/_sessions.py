@@ -1,20 +1,17 @@
 """The sessions of ``pz-envs serve``: each plays its episodes in an environment of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
 import secrets
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_envs.textenv import TextEnv
 from pz_envs.web import RequestError, run_in_thread
 
 Answer = dict[str, Any]
-T = TypeVar("T")
 
 _QUICK_S = 0.005
 _PATIENCE_S = 1.0
@@ -52,7 +49,7 @@ class Environments:
         """Whether the server's own thread may call them."""
         return self._excess_s < _PATIENCE_S
 
-    def call(self, function: Callable[..., T], *arguments: Any, **named: Any) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any, **named: Any) -> T:
         """Return what ``function`` returns, and note how long that takes."""
         began = time.perf_counter()
         try:

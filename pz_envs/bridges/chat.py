@@ -8,8 +8,6 @@ The rollouts of a group have one row of the data set, so they play one task. TRL
 needed here.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from pz_envs._inspection import GameMaker

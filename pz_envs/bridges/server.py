@@ -13,8 +13,6 @@ Any number of sessions play at once, each in an environment of its own, and a se
 that it gives in any other process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -9,8 +9,6 @@ Then ``vf-eval pz_games --env.taskset.game pz/ALFWorld-v0 -n 20`` plays 20 tasks
 episode's normalized score. Importing this module needs the package ``verifiers``.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Any, Literal

@@ -11,8 +11,6 @@ Each of their environment managers expects another form, and gets it:
 Every other environment has ALFWorld's form; one that tells no maximum keeps its own rewards.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal

@@ -1,7 +1,5 @@
 """How likely a blind guess is to solve a Countdown puzzle."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections import defaultdict

@@ -5,8 +5,6 @@ once and equals the target exactly, in rational arithmetic; nothing else scores.
 cannot be read, a malformed expression and a division by zero are wrong answers and use up a try.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -6,8 +6,6 @@ these, and LaTeX's ``\times \cdot \div \frac``. Layout around it (``$``, a code 
 stop, "Answer:") is taken off. There is no power, no decimal point and no implied multiplication.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

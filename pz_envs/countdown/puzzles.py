@@ -13,8 +13,6 @@ magnitude quicker than ``fractions.Fraction``. The order of the search is fixed 
 ``-`` first, so the same puzzle always has the same solution, and a plain one where there is one.
 """
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

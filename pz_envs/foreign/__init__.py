@@ -4,8 +4,6 @@ An environment here that does not tell how many points there are has the maximum
 show neither a share nor a success rate. ``max_score`` says it in its place.
 """
 
-from __future__ import annotations
-
 from pz_envs.errors import EnvError
 
 PARTNERS = {

@@ -6,8 +6,6 @@ Fields with a fixed choice are admissible commands. A session is opened at the f
 that has no room for another one raises ``FullError``, and a rollout then plays fewer at once.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -6,8 +6,6 @@ episodes of a process share one event loop, as they do in verifiers. Tasksets th
 container or a judge's model are refused or scored without them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

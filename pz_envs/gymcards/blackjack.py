@@ -6,8 +6,6 @@ like any win. The expert's policy is computed once by dynamic programming over t
 (Sutton and Barto, Reinforcement Learning, 2nd ed., chapter 4 applied to example 5.1).
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -8,8 +8,6 @@ same size, so that those of many environments stack. Characters are 5 x 7 dots; 
 digits to the base 32, one a row, whose bits are the dots.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,6 @@ its own documentation rules out: here they always differ. A reply that is no mov
 move that does not come closer; the original plays a random one instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -15,8 +15,6 @@ refused, which counts as a place but not for the value. Numbers side by side are
 neither are ``* *`` and ``/ /``; signs may stand before an operand.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

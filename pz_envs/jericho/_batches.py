@@ -1,7 +1,5 @@
 """The order in which a search tries sentences, and which ones the parser's refusals rule out."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence, Set
 

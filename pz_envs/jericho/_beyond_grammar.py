@@ -4,8 +4,6 @@ Each function reads what the game shows and proposes commands, some as a templat
 fill it. The lists keep those that have an effect.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import string

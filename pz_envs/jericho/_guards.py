@@ -6,8 +6,6 @@ terms of others, until its stack overflows. In such a story every text is checke
 printed, and left out if it is none.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import weakref

@@ -5,8 +5,6 @@ seeds, the verdict's random play and a later evaluation. Where a list depends on
 one search serves them all.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Finds the story file of a game, and fetches the MIT release of Zork I when none is here."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pz_envs import datasets

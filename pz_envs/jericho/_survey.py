@@ -9,8 +9,6 @@ template that worked anywhere.
 The survey depends on the story alone, so a list depends on the state alone. Both are cached.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import logging

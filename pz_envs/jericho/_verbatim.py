@@ -4,8 +4,6 @@ Published scores were measured that way: with status lines in the text, and with
 ``restart`` allowed. Only commands that would read or write a file are still refused.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

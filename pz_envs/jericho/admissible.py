@@ -26,8 +26,6 @@ world (object tree without Jericho's noise, special memory) and the same ``look`
 a hidden counter that none of these shows is not told apart.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """The cache of admissible commands."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

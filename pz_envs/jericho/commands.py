@@ -7,8 +7,6 @@ at most 100 characters, and a command with a refused verb in any of its clauses 
 Verbs that cheat or that show a game's solutions are refused too.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import unicodedata

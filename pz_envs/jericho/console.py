@@ -6,8 +6,6 @@ replaced: the turn's text is read before it is cut, and ``quit`` stops. Status l
 leaves in the text of some games, are taken out.
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 import sys

@@ -6,8 +6,6 @@ refuse never reaches the interpreter. The reports' scores are the engine's own b
 restored state the interpreter's own answer would still be the old one until the next command.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import hashlib

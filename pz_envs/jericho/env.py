@@ -7,8 +7,6 @@ parser refusing a command gives ``valid`` False: the turn and score counters sto
 answer is one of the parsers' known refusals. A question back ("Which do you mean") counts as one.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

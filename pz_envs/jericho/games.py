@@ -6,8 +6,6 @@ Maximum scores are those that jericho's bindings give, but for Afflicted: its 75
 walkthrough's, and noting every violation on the same way gives 121.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from pathlib import Path

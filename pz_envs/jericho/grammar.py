@@ -13,8 +13,6 @@ from the descriptions of these things; the game's own dictionary says which word
 adjectives, so no language parser is needed.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re

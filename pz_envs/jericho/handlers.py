@@ -6,8 +6,6 @@ action, also where the response needs a certain place or an earlier event. Instr
 as the Z-Machine Standards Document 1.1 describes them in sections 4 and 14.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Collection
@@ -116,7 +114,7 @@ def _disassemble(story: bytes, packed: int) -> _Routine:
             furthest = max(furthest, target)
             if opcode in _ENDS and at > furthest:
                 return routine
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return _Routine()
 
 

@@ -3,8 +3,6 @@
 The layout is that of the Z-Machine Standards Document 1.1, section 12.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 import numpy as np

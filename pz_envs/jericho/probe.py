@@ -12,8 +12,6 @@ nothing that is listed or played depends on it. The compiled loop alone gives up
 ends; without it, only the timeout of an isolated engine does.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Admissible commands for a search: only what is new in the episode is looked into."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json
@@ -12,7 +10,7 @@ import time
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_envs.jericho import _beyond_grammar as beyond
 from pz_envs.jericho._batches import BATCH, Names
@@ -24,8 +22,6 @@ from pz_envs.jericho.admissible import (
 )
 from pz_envs.jericho.commands import asks_for_help, refusal, was_refused
 from pz_envs.jericho.grammar import ALL, HOLE, Surroundings, by_own_nouns, fill_text, things
-
-_T = TypeVar("_T")
 
 _BY_CHANCE = 16
 """Commands that a search of ``QuickCommands`` tries without a reason."""
@@ -382,7 +378,7 @@ class _Findings:
                 texts.append(text)
 
 
-def _some(items: Collection[_T], most: int, chance: random.Random) -> list[_T]:
+def _some[T](items: Collection[T], most: int, chance: random.Random) -> list[T]:
     return chance.sample(list(items), min(most, len(items)))
 
 

@@ -8,8 +8,6 @@ Both depend on the story and the things alone. So trials are cached on disk, and
 choice does not depend on what was played or listed before. No walkthrough is read.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import itertools

@@ -12,8 +12,6 @@ It differs from ``fast`` in four ways.
 A list depends on the state and the story alone. No walkthrough is read.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections import Counter, defaultdict

@@ -4,8 +4,6 @@ A task is the dials' names, which are shown, and the code, which is hidden. Ever
 every pair of names, so nothing can be gained by remembering tasks.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ compared as text. A list keeps its order, unless it is a set of solutions: ``{1,
 ``x = 1, y = 2``, or the question says so. Yes is true, and no is false.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

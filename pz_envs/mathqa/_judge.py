@@ -10,8 +10,6 @@ extracted, and only as a whole: math-verify's extractor of plain expressions eva
 part of an answer that cannot be read must not stand for all of it.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import os
@@ -78,7 +76,7 @@ class SharedJudge:
                 child.worker.call("ready")  # what fails here is the machine, not the answer
                 try:
                     child.answers[question] = child.worker.call("equal", gold, answer)
-                except (InfraError, EnvError):
+                except InfraError, EnvError:
                     child.answers[question] = None
             return child.answers[question]
 
@@ -217,7 +215,7 @@ def _value(expression: Any) -> Any:
         values = {name: 1 + (i + 1) / 7 for i, name in enumerate(names)}
         number = expression.subs(values).evalf(30)
         return number if number.is_number and number.is_finite else None
-    except (AttributeError, TypeError, ValueError, ArithmeticError):
+    except AttributeError, TypeError, ValueError, ArithmeticError:
         return None
 
 

@@ -5,8 +5,6 @@ else is text, such as ``U R R D``, ``H2O`` or ``Nf3+``, which algebra would add 
 Everything here takes text without layout (see ``notation.plain``) and runs in linear time.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Nothing here is evaluated by Python, and no pattern can match a text in more than a few ways.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from fractions import Fraction

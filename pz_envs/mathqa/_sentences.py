@@ -7,8 +7,6 @@ quantity of the question nor a number in the subject is a second value: "In 5 we
 and "The product of 5 and 47 is 235" both answer 235.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import groupby, pairwise
 

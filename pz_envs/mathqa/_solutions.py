@@ -4,8 +4,6 @@ r"""Answers that name what they are the value of, and lists of solutions.
 stay where they tell values apart, as in ``x = 1, y = 2``.
 """
 
-from __future__ import annotations
-
 import re
 
 _GREEK = "alpha|beta|gamma|delta|theta|lambda|mu|rho|sigma|tau|phi|varphi|omega"

@@ -1,7 +1,5 @@
 """Units and other words behind a number or a formula: ``12 m/s``, ``12 apples``, not ``12 x``."""
 
-from __future__ import annotations
-
 import re
 
 from pz_envs.mathqa._words import is_word

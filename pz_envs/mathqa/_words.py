@@ -4,8 +4,6 @@ Computer algebra must never see these. It reads ``east`` and ``seat`` as the sam
 variables, and two dates as the same difference. Everything here takes linear time.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -6,8 +6,6 @@ Success means graded right; nothing else scores. A reply that cannot be read, an
 than ``MAX_ANSWER``, use up a try. A reply that was cut must state its answer.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import replace

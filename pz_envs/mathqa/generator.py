@@ -5,8 +5,6 @@ quadratics, counting, chance and series. A problem is a template and its numbers
 whether it belongs to train or test, so the two never share a problem, whatever names it carries.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -16,8 +16,6 @@ An answer that is a sentence is graded by the one value that it states (see ``_s
 The time is linear in the answer's length: past ``MAX_ANSWER`` only the texts are compared.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Literal

@@ -8,8 +8,6 @@ A row has one of four layouts. Any other form of options is refused.
 - One right and several wrong answers (GPQA, SciQ). A hash of the question mixes them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

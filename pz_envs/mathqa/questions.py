@@ -4,8 +4,6 @@ A question is a list of messages, or text. Text comes with the other parts of it
 passage and options; see ``task_parts``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

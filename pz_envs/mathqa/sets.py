@@ -12,8 +12,6 @@ DAPO-Math-17k's 17,917 rows 17,290 differ, and 17,255 when spaces at the ends ar
 here; 12 problems have two different answers there, of which the first is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple, cast

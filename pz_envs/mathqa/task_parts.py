@@ -3,8 +3,6 @@
 ``note_left_out`` names any other column whose text the model may need.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ and puts them in place before its turn, so an episode goes as if it were alone, 
 take turns with it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections.abc import Iterator

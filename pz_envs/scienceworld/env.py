@@ -5,8 +5,6 @@ few ask for (the room, the inventory, thousands of valid commands) is fetched on
 seed picks the variation, and a variation always goes the same way: see ``engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Literal
 

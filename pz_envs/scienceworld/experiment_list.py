@@ -6,8 +6,6 @@ the task nor its solution. To keep it short, only a thing that is carried or in 
 and circuits are joined without wires. It is sorted, since the engine's order can reveal an answer.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

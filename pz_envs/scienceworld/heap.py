@@ -1,7 +1,5 @@
 """How much Java heap the open houses of one process need."""
 
-from __future__ import annotations
-
 DEFAULT_HEAP_MB = 1024
 
 HOUSE_MB = 13

@@ -5,8 +5,6 @@ knows nothing of the task, so it is the same for all tasks. It has no verbs for 
 ``activate`` or ``mix``, and does not reach things inside containers.
 """
 
-from __future__ import annotations
-
 import re
 
 _DOOR = re.compile(r"^\tA door to the (.+?) \(that is (open|closed)\)", re.MULTILINE)

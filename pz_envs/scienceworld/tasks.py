@@ -7,8 +7,6 @@ example, which R3L uses: 17 tasks train, the other 13 test, and of each the firs
 variations is played, whatever official split those are in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple, get_args
 

@@ -5,8 +5,6 @@ before it: ``a stove, which is turned off. On the stove is: a metal pot (contain
 Names are shortened to a form that the engine's parser accepts.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from dataclasses import dataclass, replace

@@ -6,8 +6,6 @@ Levels are our own by default, or Boxoban's, or those of a file. There is no way
 get stuck: ``info["extra"]["deadlock"]`` is True where that is certain (see ``solver``).
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import logging

@@ -6,8 +6,6 @@ pushes from it. A level is drawn evenly over those numbers. Train, valid and tes
 position, or no room, for every setting of the knobs, mirror images and turned levels included.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -11,8 +11,6 @@ symbols, with ``-`` or ``_`` for the floor, plainly, run-length encoded (``3#|#@
 of ``.slc`` files; a level's title is a line above or below it, with or without ``;`` or ``Title:``.
 """
 
-from __future__ import annotations
-
 import functools
 import gzip
 import html

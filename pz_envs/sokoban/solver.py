@@ -12,8 +12,6 @@ cell; a frozen box that is not on a target loses. Both rules say "deadlock" only
 level can be lost without either of them noticing.
 """
 
-from __future__ import annotations
-
 import functools
 import heapq
 from collections import deque

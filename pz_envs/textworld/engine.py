@@ -8,8 +8,6 @@ TextWorld adds for machines, the title picture, the prompt, the status line and 
 the end are taken out of the text; runs of empty lines become one.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -6,8 +6,6 @@ interpreter runs in a child process, since it is native code; ``isolated=False``
 process. The score is the game's own counter, success that the game declares the end as won.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from pathlib import Path

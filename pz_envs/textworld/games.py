@@ -6,8 +6,6 @@ one process while others wait, and made again when it is damaged. Train, valid a
 seeds of their own; cooking games also keep the foods and preparations of TextWorld's own splits.
 """
 
-from __future__ import annotations
-
 import functools
 import glob
 import hashlib

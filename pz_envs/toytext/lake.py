@@ -1,7 +1,5 @@
 """Gymnasium's FrozenLake with a new map for each seed; the splits share no map."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The engine of TextWorldExpress: many games in one Java process, at one round trip a step."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import weakref

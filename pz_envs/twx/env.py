@@ -1,7 +1,5 @@
 """The TextWorldExpress environment: the package's games, folds, seeds and words."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import replace

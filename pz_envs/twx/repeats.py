@@ -5,8 +5,6 @@ ones are. Intervals and counts take equal games as one. It is a table because pa
 the ids of their tasks and not the texts.
 """
 
-from __future__ import annotations
-
 _EQUAL_GAMES = {
     (1, 10_000): (
         "3=64 4=77 5=12=19=30=71=93=94 6=73 8=27 9=86 11=15=32=49=62=95 13=89 14=35=75 "

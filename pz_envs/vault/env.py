@@ -6,8 +6,6 @@ training task has, in any order. The game measures how fast a method learns the 
 reasoning.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ that agents of the original's pages parse are kept: ``#search_input``, ``.btn``,
 and ``#instruction-text``.
 """
 
-from __future__ import annotations
-
 import html
 import random
 import re

@@ -8,8 +8,6 @@ catalogue of size n. Attributes and option values come with paraphrases that sha
 them, so that matching words alone does not solve an instruction.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator, Mapping

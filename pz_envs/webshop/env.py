@@ -6,8 +6,6 @@ goal is drawn uniformly from the chosen split (the original's draw shifts every 
 the random prices come from a seed (the original's differ from process to process).
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

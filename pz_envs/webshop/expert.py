@@ -6,8 +6,6 @@ the first result, choose options that the instruction names literally, buy. ``re
 compares the titles and prices of all results instead, and is what models learn from.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re

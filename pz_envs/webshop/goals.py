@@ -12,8 +12,6 @@ thefuzz 0.19's ``token_set_ratio`` over difflib, whose threshold decides; colour
 first by the original's list, substring by substring (so titanium is tan). Its oddities are kept.
 """
 
-from __future__ import annotations
-
 import bisect
 import functools
 import math

@@ -5,8 +5,6 @@ all of it or nothing. The header names every file with its size and sha256; open
 header's own checksum and the sizes. Files are little-endian arrays.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

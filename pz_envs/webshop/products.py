@@ -12,8 +12,6 @@ is bought; for another product of the same query the type factor of the reward d
 original's in about one case in thirty.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -15,8 +15,6 @@ document can reach the best ``TOP``, only those already found are scored further
 cannot be in the result, so the ranking is that of scoring every document.
 """
 
-from __future__ import annotations
-
 import bisect
 import functools
 import math

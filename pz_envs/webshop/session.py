@@ -10,8 +10,6 @@ from it, so saving it saves the episode. Which page a click leads to depends on 
 exactly as in the original, substring tests included.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -6,8 +6,6 @@ product. ``Shop`` reads it: a process holds a few thousand products and queries 
 stays on disk, in the kernel's cache.
 """
 
-from __future__ import annotations
-
 import bisect
 import functools
 import hashlib

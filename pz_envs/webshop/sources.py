@@ -7,8 +7,6 @@ ASIN in an order of their own, go into a temporary SQLite table that lives on di
 and are looked up product by product.
 """
 
-from __future__ import annotations
-
 import functools
 import gzip
 import hashlib

@@ -9,8 +9,6 @@ The stemmer is that of M. F. Porter, "An algorithm for suffix stripping", Progra
 the two departures of his reference program: ``bli`` for ``abli`` and the added ``logi``.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import unicodedata

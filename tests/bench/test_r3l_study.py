@@ -35,7 +35,7 @@ def test_the_guides_presets_are_the_cells_of_the_matrix():
 def test_scienceworld_has_r3ls_tasks_and_a_heap_for_all_open_games():
     settings = settings_of({"preset": SCIENCE})
     train, test = (env_factory(settings, None, split, None) for split in ("train", "eval"))
-    assert (len(train(settings.env)), len(test(settings.env))) == (2294, 1308)
+    assert [len(make(settings.env).task_range) for make in (train, test)] == [2294, 1308]
     assert train.keywords["heap_mb"] > settings.concurrency * HOUSE_MB
 
 

@@ -1,7 +1,5 @@
 """The warm start at play: as the prior of a search, and as an actor of its own."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Every feature has a name, and is hashed, so no vocabulary grows. None names a ga
 ``instruction.py`` explains shapes. Stored policies depend on these names and values.
 """
 
-from __future__ import annotations
-
 import zlib
 from array import array
 from collections import Counter

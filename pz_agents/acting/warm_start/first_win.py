@@ -5,8 +5,6 @@ nothing. Random play has neither fault. So it gets a share of the episodes while
 ahead.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ A command's *shape* is its first word, then G for each shared phrase and _ for o
 the words that every instruction of a game has; a phrase needs one other word.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 import unicodedata

@@ -5,8 +5,6 @@ first, and then the hashed products of a command's feature and a state's. ``scra
 all zeros between calls.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -8,8 +8,6 @@ An episode gets each shape's bonus once. ``fade`` falls from 1 to 0 within the p
 A win of random play is too far off the policy for that gradient, so it is imitated instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ once its returns have stopped rising. Only training tasks decide anything. Both 
 episodes to random play until they win more often (``first_win.py``).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Sequence

@@ -5,8 +5,6 @@
 The first two terms are a hand rule, and all that the untrained policy has.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import asdict
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Settings of the warm start, for both world models."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from pydantic import BeforeValidator, Field

@@ -1,7 +1,5 @@
 """Whether the returns of a phase still rise: its latest steps against as many before them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import fmean

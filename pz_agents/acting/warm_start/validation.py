@@ -4,8 +4,6 @@ Both play as in an evaluation, and nothing learns from these episodes. The warm 
 it plays each task once. The search plays a few of them in each step, in a cycle.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """``Offers``: which listed commands were never given, and which only ever kill."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """``Position``: a state of the search, with what it takes to play on from there."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from pz_agents.baselines.explore.knowledge import State

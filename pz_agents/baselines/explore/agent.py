@@ -1,7 +1,5 @@
 """``ExploreAgent``: explores an episode, then plays the best that it found."""
 
-from __future__ import annotations
-
 import json
 import math
 import time

@@ -5,8 +5,6 @@ score rose. A state's *facts* are all events on the way to it, and what is held 
 of bits, numbered as they are met.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re

@@ -10,8 +10,6 @@ Every line draws its own wishes, so one leaves closed the door that another open
 set by hand, the same for all games. Methods that play yield after each step of the environment.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

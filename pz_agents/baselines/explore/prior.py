@@ -1,7 +1,5 @@
 """PriorZero's prior as the explorer's adviser; it goes on learning from what the explorer finds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ An untrained model changes nothing, so play starts at the prior. The prior is mi
 policy, by `root.llm_prior_weight`, so that a command which it rules out can still be learned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

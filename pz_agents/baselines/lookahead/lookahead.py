@@ -8,8 +8,6 @@ imagined state are unknown, so the search goes deeper only behind a likely comma
 model expects the same list. The nodes of one depth are computed in one batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The lookahead as a method: its network and actor, and the trust that it keeps between steps."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ the prior's log-probs, trained by advantage-weighted regression (Peng et al. 201
 predicts whether a command ends the episode, and whether the same commands are listed after it.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

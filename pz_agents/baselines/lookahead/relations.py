@@ -6,8 +6,6 @@ short string, hashed into a bucket that has a learned embedding. No rule names a
 a command is assumed to begin with its verb.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache

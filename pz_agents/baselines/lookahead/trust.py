@@ -4,8 +4,6 @@ The search counts in proportion to the correlation of its predictions with the r
 language model begins to learn once the player is clearly ahead of its start, which was the prior.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ what the updater allocates. For other architectures the weights are counted and 
 a guess.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import importlib.util

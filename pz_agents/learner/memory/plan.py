@@ -1,7 +1,5 @@
 """A run's ``Plan`` on a machine, and the limits that a run takes from this machine's plan."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Refuses a run that does not fit, and finds the nearest settings with which it does."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The sizes of a language model, read from its configuration; no weights are loaded."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

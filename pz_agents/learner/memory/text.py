@@ -1,7 +1,5 @@
 """Writes a plan for a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pz_agents.learner.memory.footprint import size_text

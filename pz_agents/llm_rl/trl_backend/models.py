@@ -4,8 +4,6 @@ vLLM samples if the run has engines. Otherwise the trained network itself does, 
 whole copy of it, since sampling from shards would need all ranks for every token.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import tempfile

@@ -1,7 +1,5 @@
 """A learner rank that also plays: one process for each GPU, as under ``accelerate launch``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

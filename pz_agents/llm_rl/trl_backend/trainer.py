@@ -123,7 +123,7 @@ class RankPlayer(Player):
         shares = [[batch, tasks[rank::size], version, files] for rank in range(size)]
         try:
             answers = self._team.ask_each("play", shares)
-        except (AgentError, EnvError):
+        except AgentError, EnvError:
             self._team.forget_failure()  # so that the last step can still be saved
             raise
         return [decode(blob) for blobs in answers for blob in blobs]

@@ -4,8 +4,6 @@
 that is not finite. Every rank has all rows and makes equally many passes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence

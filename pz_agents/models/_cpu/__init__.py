@@ -8,8 +8,6 @@ transformers is the reference, and serves every network that ``is_supported`` re
 This file decides whether the sampler, and bfloat16, are used. It does not import numba.
 """
 
-from __future__ import annotations
-
 import os
 from importlib.util import find_spec
 from typing import Any

@@ -6,8 +6,6 @@ forward pass keeps each query's log-sum-exp, and the backward pass recomputes th
 All arrays are contiguous, and no bounds are checked.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from pz_agents.cpu import vectors as v

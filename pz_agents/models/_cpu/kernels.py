@@ -7,8 +7,6 @@ A page holds the keys and values of ``LANES`` positions. For each layer and key 
 as [head width, LANES], then the values as [LANES, head width rounded up to ``LANES``].
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
@@ -25,8 +23,8 @@ Integers = NDArray[np.int64]
 _BLOCK = 64  # rows that stay in the cache while all panels pass
 _GOLDEN = np.uint64(0x9E3779B97F4A7C15)
 
-_Function = TypeVar("_Function", bound=Callable[..., object])
 
+_Function = TypeVar("_Function", bound=Callable[..., object])
 
 _inline = cast(
     Callable[[_Function], _Function],

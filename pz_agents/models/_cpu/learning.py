@@ -6,8 +6,6 @@ The kernels run in float32, on one thread. Linear layers follow autocast, or mul
 integers as the sampler does; the head's gradients are float32 even then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Any
@@ -73,7 +71,7 @@ class CompiledPass:
                 states = torch.cat([attention.q_norm(queries), attention.k_norm(keys), values], 1)
             if layer is body.layers[-1]:
                 hidden, nodes = hidden[torch.from_numpy(distinct)], distinct
-            mixed = _Attention.apply(states.float(), nodes, shared)  # type: ignore[no-untyped-call]
+            mixed = _Attention.apply(states.float(), nodes, shared)
             hidden = hidden + self._project(mixed.flatten(1), attention.o_proj)
             normalized = _normalize(hidden, layer.post_attention_layernorm)
             gated = _gate(self._project(normalized, mlp.gate_proj, mlp.up_proj))
@@ -111,11 +109,11 @@ class CompiledPass:
         with _rejoin(weight, layers) if layers[1:] and width >= REJOINED_WIDTH else nullcontext():
             if in_integers:
                 product = VocabularyHead if is_head else LinearWithGradient
-                out = product.apply(rows, weight, bias)  # type: ignore[no-untyped-call]
+                out = product.apply(rows, weight, bias)
             elif is_cast or width >= _WIDE:
                 out = linear(rows, weight, bias)
             else:
-                out = _Product.apply(rows, weight)  # type: ignore[no-untyped-call]
+                out = _Product.apply(rows, weight)
                 out = out if bias is None else out + bias
         return out
 
@@ -150,7 +148,7 @@ def _rejoin(joined: Tensor, layers: Sequence[Any]) -> saved_tensors_hooks:
 
 
 def _normalize(rows: Tensor, norm: Any) -> Tensor:
-    out: Tensor = _Norm.apply(rows, norm.weight, float(norm.variance_epsilon))  # type: ignore[no-untyped-call]
+    out: Tensor = _Norm.apply(rows, norm.weight, float(norm.variance_epsilon))
     return out
 
 
@@ -159,7 +157,7 @@ def _gate(rows: Tensor) -> Tensor:
     if rows.shape[1] % (2 * LANES) or rows.dtype is not torch.float32:
         gates, values = rows.chunk(2, 1)
         return silu(gates) * values
-    out: Tensor = _Gate.apply(rows)  # type: ignore[no-untyped-call]
+    out: Tensor = _Gate.apply(rows)
     return out
 
 

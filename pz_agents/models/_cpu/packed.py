@@ -8,8 +8,6 @@ one call of attention a row that is made here.
 ``Packed`` samples so. Where pz's own kernels fit the network, ``_cpu.sampler`` takes its place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise

@@ -4,8 +4,6 @@ A node attends to its text's KV cache and to its ancestors (``kernels.attend``).
 its own.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A tokenizer that needs no files, for models whose own tokenizer is not at hand."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ are either one JSON object, or keys and values with the template's own text betw
 here is folded (see ``lark``).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ and what stands beside a union are merged, so that one node says all about its v
 get a greatest length, and objects lose the properties that no caller would read.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -59,7 +57,7 @@ def normalize_schema(schema: Schema) -> Schema:
     """
     try:
         return check_schema(_Normalizer(schema).run())
-    except (GrammarError, TypeError, ValueError, LookupError, AttributeError, RecursionError):
+    except GrammarError, TypeError, ValueError, LookupError, AttributeError, RecursionError:
         return schema
 
 

@@ -5,8 +5,6 @@ parts become one terminal, and free text excludes what ends it. In *folded* text
 is one character of Unicode's private use, so that no slice of it splits a token.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

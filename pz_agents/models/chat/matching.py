@@ -3,8 +3,6 @@
 vLLM gets the same Lark text and uses llguidance too, so all backends have the same masks.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

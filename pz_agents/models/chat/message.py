@@ -1,7 +1,5 @@
 """One message of a chat, and the tools that a chat offers; both have OpenAI's shapes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

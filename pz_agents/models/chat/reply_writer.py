@@ -5,8 +5,6 @@ the generation prompt before it. What a template can show (thoughts, tool calls,
 rendering marker words; no template is known by name. All text here is guarded (``ChatTemplate``).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

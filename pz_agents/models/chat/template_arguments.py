@@ -5,8 +5,6 @@ is trained with arguments has them in a file in its folder, so that it is asked 
 ``chat_template`` is no variable: it names a template that replaces the model's own.
 """
 
-from __future__ import annotations
-
 import difflib
 import importlib.util
 import json

@@ -4,10 +4,7 @@ The template writes tools and results. TRL and transformers parse a reply; pz ha
 own. A result's ids follow the sampled ids of its call, which are never rendered again.
 """
 
-from __future__ import annotations
-
 import hashlib
-import inspect
 import json
 from collections.abc import Sequence
 from functools import cached_property
@@ -20,6 +17,7 @@ from pz_agents.errors import WrongModelError
 from pz_agents.models.chat.message import Message, ParsedReply, ToolCall, Tools, dump_arguments
 from pz_agents.models.chat.reply_writer import GuardedTemplate, ReplyWriter
 from pz_agents.types import Ids
+from pz_envs._arguments import read_signature
 from pz_envs.errors import require
 
 _WORD = "pzArgument"
@@ -113,7 +111,7 @@ class ToolFormat:
         from trl.chat_template_utils import parse_response
 
         # Later releases of TRL type the arguments by their schemas.
-        typed = {"tools": tools} if "tools" in inspect.signature(parse_response).parameters else {}
+        typed = {"tools": tools} if "tools" in read_signature(parse_response).parameters else {}
         parsed = parse_response(
             self._tokenizer, token_ids.tolist(), prefix=prompt_ids.tolist(), **typed
         )

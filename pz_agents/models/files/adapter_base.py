@@ -1,7 +1,5 @@
 """Reads and writes which model an adapter belongs to, in peft's own fields."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

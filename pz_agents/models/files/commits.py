@@ -5,8 +5,6 @@ move. So a run keeps its commits: in the environment for its processes, and in i
 Nothing here sends a request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

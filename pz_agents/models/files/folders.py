@@ -3,8 +3,6 @@
 Only file names and JSON files are read here, so this needs neither torch nor transformers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -5,8 +5,6 @@ float32: what was quantized to 4 bits stays as coarse as it was, and can be trai
 comes from its makers, by the Hugging Face hub, and is kept in float32 too.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

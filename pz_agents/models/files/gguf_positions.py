@@ -5,8 +5,6 @@ transformers reads only the base frequency from most files. The scaling is in th
 tensors ``rope_factors_long`` and ``rope_factors_short`` (LongRoPE). Any other scaling is refused.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -7,8 +7,6 @@ Code and weights of other formats are left out. The hub's client does the transf
 file against other processes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json
@@ -139,7 +137,7 @@ def _write_note(snapshot: Path, files: list[str] | None) -> None:
     try:
         _note_path(snapshot).parent.mkdir(parents=True, exist_ok=True)
         write_atomic(_note_path(snapshot), json.dumps({"files": files}))
-    except (OSError, PzError):
+    except OSError, PzError:
         _checked.add(snapshot)
 
 

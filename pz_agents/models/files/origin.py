@@ -1,7 +1,5 @@
 """Saves trained weights with the files of the folder that the model was loaded from."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

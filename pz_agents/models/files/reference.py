@@ -4,8 +4,6 @@ It has the model's configuration and tokenizer, and ``pz_weights.json``. Backend
 beside those files, so they get a folder in pz's cache that links to the hub's cache.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

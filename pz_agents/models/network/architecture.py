@@ -6,9 +6,6 @@ rounding. Each trial is made once for a network, when its answer is first needed
 ``KNOWN_TYPES`` need no trial. A trial that fails in bfloat16 is repeated in float32, which decides.
 """
 
-from __future__ import annotations
-
-import inspect
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
@@ -23,6 +20,7 @@ from transformers import GenerationMixin
 
 from pz_agents.models._scoring import LOGITS
 from pz_agents.models.network.float32 import Float32Mode
+from pz_envs._arguments import read_signature
 
 _LENGTHS = (
     "max_position_embeddings",
@@ -48,7 +46,7 @@ WRONG = 2e-4
 _COARSE = 2e-2
 """What both are in types with fewer digits."""
 
-_GENERATES = inspect.signature(GenerationMixin.prepare_inputs_for_generation).parameters
+_GENERATES = read_signature(GenerationMixin.prepare_inputs_for_generation).parameters
 
 CACHE = "cache" if "cache" in _GENERATES else "past_key_values"
 """What transformers calls the keys and values of earlier tokens: the former since 5.24."""
@@ -297,7 +295,7 @@ def last_logits(network: Any, ids: Tensor, count: int, **inputs: Any) -> tuple[T
 
     Where the architecture allows it, no others are computed.
     """
-    if "logits_to_keep" in inspect.signature(network.forward).parameters:
+    if "logits_to_keep" in read_signature(network.forward).parameters:
         inputs["logits_to_keep"] = count
     output = network(ids, **inputs)
     return output.logits[:, -count:].float(), output

@@ -3,8 +3,6 @@
 This is for playing. ``models/_trie_scores.py`` gives the same numbers with gradient, for learning.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any

@@ -7,14 +7,12 @@ leaves all padding out, and positions count what it shows. The numbers are those
 to the rounding of matrix products of another size.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, insort
 from collections import Counter, OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import numpy as np
 import torch
@@ -61,10 +59,7 @@ class _Kept(Protocol):
     def size(self) -> int: ...
 
 
-_Prefix = TypeVar("_Prefix", bound=_Kept)
-
-
-class Conversations(Generic[_Prefix]):
+class Conversations[Prefix: _Kept]:
     """The prefixes that a model has read with its present weights.
 
     Args:
@@ -76,18 +71,18 @@ class Conversations(Generic[_Prefix]):
         self._most = most_bytes
         self._most_prefixes = math.inf if most_prefixes is None else most_prefixes
         self._size = 0
-        self._prefixes: OrderedDict[bytes, _Prefix] = OrderedDict()
+        self._prefixes: OrderedDict[bytes, Prefix] = OrderedDict()
         self._sorted_keys: list[bytes] = []
         self._lengths: Counter[int] = Counter()
 
-    def find(self, ids: Ids) -> _Prefix | None:
+    def find(self, ids: Ids) -> Prefix | None:
         """Return the longest prefix of ``ids`` that leaves a token to read, if there is one."""
         for length in sorted(self._lengths, reverse=True):
             if length < len(ids) and (prefix := self._prefixes.get(_to_key(ids[:length]))):
                 return prefix
         return None
 
-    def find_closest(self, ids: Ids) -> tuple[_Prefix | None, int]:
+    def find_closest(self, ids: Ids) -> tuple[Prefix | None, int]:
         """Return the prefix that shares most tokens with ``ids[:-1]``, and how many."""
         closest, most = None, 0
         # In sorted order, the key with the longest common beginning is a neighbour.
@@ -98,7 +93,7 @@ class Conversations(Generic[_Prefix]):
                 closest, most = prefix, shared
         return closest, most
 
-    def keep(self, prefix: _Prefix) -> None:
+    def keep(self, prefix: Prefix) -> None:
         """Keep what a conversation may go on from; what was kept longest ago makes room."""
         self.forget(prefix)
         key = _to_key(prefix.ids)
@@ -109,13 +104,13 @@ class Conversations(Generic[_Prefix]):
         while self._size > self._most or len(self._prefixes) > self._most_prefixes:
             self.forget(next(iter(self._prefixes.values())))
 
-    def forget_continued(self, matches: Sequence[tuple[_Prefix | None, int]]) -> None:
+    def forget_continued(self, matches: Sequence[tuple[Prefix | None, int]]) -> None:
         """Forget each prefix of which a new prompt shares more than half; see ``find_closest``."""
         for prefix, shared in matches:
             if prefix and 2 * shared > len(prefix.ids):
                 self.forget(prefix)
 
-    def forget(self, prefix: _Prefix) -> None:
+    def forget(self, prefix: Prefix) -> None:
         """Forget a conversation that has gone on."""
         key = _to_key(prefix.ids)
         if known := self._prefixes.pop(key, None):

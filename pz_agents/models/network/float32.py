@@ -1,7 +1,5 @@
 """Runs a bfloat16 or float16 network in float32 without a float32 copy of its weights."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ A row is a conversation, its trunk, followed by the nodes of its trees. ``tries.
 rows out for a network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache

@@ -6,8 +6,6 @@ DeltaNet) run on the trie's paths, a few positions at a time, and pass their sta
 on any device and under adapters. ``reads_tries`` tries whether they are right for an architecture.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
@@ -252,7 +250,7 @@ def _attend(
     dtype = torch.get_autocast_dtype(device) if torch.is_autocast_enabled(device) else values.dtype
     inputs = [part.to(dtype) for part in (queries, keys, values, s_aux) if part is not None]
     with torch.autocast(device, enabled=False):
-        mixed = _BlockAttention.apply(attend, layers.blocks, *inputs)  # type: ignore[no-untyped-call]
+        mixed = _BlockAttention.apply(attend, layers.blocks, *inputs)
     return mixed.transpose(1, 2).contiguous(), None
 
 

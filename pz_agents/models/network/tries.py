@@ -5,8 +5,6 @@ visible from node i exactly if j <= i < ends[j]. A run of consecutive nodes ther
 own keys and those of its first node's ancestors. This file has no network in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ Requests run side by side, through one ``Connection``, and each leaves a ``Recor
 seeds give equal samples is up to the server.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -22,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import numpy as np
 
@@ -99,7 +97,6 @@ _THREAD_NAME = "pz-request"
 _RECORD = "pz_record"
 """The key under which a relayed request's record is logged with its fields."""
 
-_Result = TypeVar("_Result")
 
 _logger = logging.getLogger(__name__)
 
@@ -183,7 +180,7 @@ class OpenAIModel(ChatModel):
         """Most tokens of prompt and completion together, by what the server has told so far."""
         return self._context.estimate(getattr(self._fitting, "trial", None)).ids
 
-    def fit_context(self, act: Callable[[], _Result]) -> _Result:
+    def fit_context[Result](self, act: Callable[[], Result]) -> Result:
         """Return what ``act`` returns, which writes its prompts for ``max_context`` and asks.
 
         After a refusal as too long, ``act`` is called again with a lower ``max_context``.

@@ -4,8 +4,6 @@ Vendors use the same statuses and words for a rate limit and for a content filte
 server does next that decides whether a run ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -13,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, wait
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_agents.errors import ModelError
 from pz_agents.models.openai.responses import TOKEN_LIMITS
@@ -24,8 +22,6 @@ _OPENAI_HOST = re.compile(r"https://(?:\w+\.)?api\.openai\.com(?::443)?(?:/|$)",
 _PROBE, _PROBE_TOKENS = "Say OK.", 16
 _TOOL_FIELDS = ("tools", "tool_choice", "parallel_tool_calls")
 _OPEN_REQUESTS_SECONDS = 60.0
-
-_Result = TypeVar("_Result")
 
 
 def choose_key_variable(url: str, named: str | None) -> str | None:
@@ -73,13 +69,13 @@ class Access:
             self.answers, self.is_lost = self.answers + 1, False
             self._answered_at = time.monotonic()
 
-    def wait_in_queue(self, send: Callable[[], _Result], timeout: float) -> _Result:
+    def wait_in_queue[Result](self, send: Callable[[], Result], timeout: float) -> Result:
         """Return what ``send`` returns. A request in a queue is not late while others are answered.
 
         Raises:
             TimeoutError: the server has answered neither it nor any other for ``timeout`` seconds.
         """
-        result: Future[_Result] = Future()
+        result: Future[Result] = Future()
 
         def run() -> None:
             try:

@@ -7,8 +7,6 @@ Every try waits for room in the ``Throttle``, which learns from its end.
 A refusal that would end the run is tested first: see ``access.py``.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json
@@ -171,7 +169,7 @@ class Connection:
                 return None if kind == "passing" else []
             except self._openai.APIConnectionError:
                 return None
-            except (self._openai.OpenAIError, ValueError):
+            except self._openai.OpenAIError, ValueError:
                 return []  # what is wrong with the server is said when it is asked for a reply
             page = page if isinstance(page, Mapping) else {"data": page}
             cards += objects_in(page.get("data"))

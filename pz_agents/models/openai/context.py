@@ -4,8 +4,6 @@ A length that the server names is kept at once. Any other is a guess. It holds f
 request alone, and is kept only once that request has been shortened and answered.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

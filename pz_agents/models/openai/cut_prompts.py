@@ -9,8 +9,6 @@ that hold with every tokenizer:
   power of two below their length.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterator, Mapping

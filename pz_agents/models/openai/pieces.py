@@ -1,13 +1,10 @@
 """A stand-in tokenizer for served models whose own tokenizer is not on this machine."""
 
-from __future__ import annotations
-
 import functools
 import re
 import sys
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 import numpy as np
 
@@ -19,8 +16,6 @@ from pz_agents.types import Ids
 CACHE_BYTES = 32 << 20
 """Memory for encoded texts, and as much for decoded ones: every turn reads all earlier messages."""
 
-_Key = TypeVar("_Key", str, bytes)
-_Value = TypeVar("_Value", str, bytes)
 
 _PIECE = re.compile(r"[\x00-\x7f]{1,4}|[^\x00-\x7f]")
 _BASE = 129
@@ -53,12 +48,14 @@ class PieceTokenizer(ByteTokenizer):
         return has_more or super()._needs_record(message)
 
 
-def _cache_by_size(function: Callable[[_Key], _Value]) -> Callable[[_Key], _Value]:
+def _cache_by_size[Key: (str, bytes), Value: (str, bytes)](
+    function: Callable[[Key], Value],
+) -> Callable[[Key], Value]:
     """Keep the results of ``function``; all are dropped when they pass ``CACHE_BYTES``."""
-    kept: dict[_Key, _Value] = {}
+    kept: dict[Key, Value] = {}
     lock, total = threading.Lock(), 0
 
-    def call(key: _Key) -> _Value:
+    def call(key: Key) -> Value:
         nonlocal total
         if (value := kept.get(key)) is None:
             value = function(key)

@@ -6,8 +6,6 @@ the ``loc`` of a validation error, or in its sentence. No list of vendors is nee
 keeps what was learned, so that each thing is refused once.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time
@@ -386,7 +384,7 @@ def pause_of(refusal: Refusal) -> float | None:
             pass
         try:
             return max(parsedate_to_datetime(value).timestamp() - time.time(), 0.0)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             pass
     for name, value in _leaves(refusal.body):
         if name.lower() in ("retrydelay", "retry_after") and (spans := _SPAN.findall(str(value))):

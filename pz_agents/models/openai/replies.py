@@ -1,7 +1,5 @@
 """Reads an OpenAI-compatible server's answer: text, thoughts, tool calls, ending and usage."""
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -140,7 +138,7 @@ def write_as_command(text: str, call: ToolCall, messages: Sequence[Message]) -> 
         return text
     try:
         arguments = json.loads(call.arguments)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         arguments = call.arguments
     named = arguments if isinstance(arguments, dict) else {"": arguments}
     words = [value for name, value in named.items() if _MEANS_ANY_MOVE.fullmatch(name)][:1]

@@ -5,8 +5,6 @@ chat message under ``OUTPUT_ITEMS`` and are sent back with it. A message in the 
 ``commentary`` is no part of the answer, and is kept as a thought.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ So ``stop`` is sent only to a model whose replies have shown that it answers at 
 write their whole reply, and it is cut here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

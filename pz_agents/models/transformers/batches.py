@@ -5,8 +5,6 @@ of its longest list of candidates. The head sees a bounded number of positions a
 results are those of ``score_candidates`` and ``read_behind_cache``, up to rounding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
 from typing import Any

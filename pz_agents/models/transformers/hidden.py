@@ -1,7 +1,5 @@
 """Reads the hidden states of candidates with transformers' own layers, on any device."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial

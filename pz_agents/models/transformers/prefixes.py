@@ -1,7 +1,5 @@
 """The prefix cache of a network that transformers computes, for sampling and for scoring."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ short. So all requests are first sampled with a low limit. Those that reach it a
 with a higher one. A sample depends on its seed alone, so it begins with the same tokens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 

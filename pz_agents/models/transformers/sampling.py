@@ -1,7 +1,5 @@
 """Seeded sampling and stop rules in torch, for the batches that transformers computes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

@@ -10,8 +10,6 @@ with an adapter is served as one: vLLM keeps the base weights and each ``load_we
 adapter publishes it under the new version. With ``lora_rank`` a whole model takes adapters so too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib.metadata
 import importlib.util

@@ -1,7 +1,5 @@
 """The thread in which a vLLM engine runs, and the queue of its requests."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging
@@ -9,13 +7,12 @@ import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from pz_agents.errors import ModelError
 
 _END_SECONDS = 60.0
 
-_T = TypeVar("_T")
 _logger = logging.getLogger(__name__)
 
 
@@ -59,7 +56,7 @@ class EngineLoop:
         ending.detach()
         weakref.finalize(self, _end, self._loop, thread)
 
-    def wait(self, work: Coroutine[Any, Any, _T]) -> _T:
+    def wait[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Do ``work`` in the engine's thread and wait for it; whoever is interrupted ends it."""
         future = asyncio.run_coroutine_threadsafe(work, self._loop)
         try:
@@ -67,7 +64,7 @@ class EngineLoop:
         finally:
             future.cancel()
 
-    async def join(self, work: Coroutine[Any, Any, _T]) -> _T:
+    async def join[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Do ``work`` in the engine's thread, awaited in another loop; cancelling it ends it."""
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
 
@@ -115,7 +112,7 @@ class EngineLoop:
             if not self._users:
                 self._idle.set()
 
-    async def changed(self, change: Callable[[], _T]) -> _T:
+    async def changed[T](self, change: Callable[[], T]) -> T:
         """Call ``change`` when nobody uses the weights, keeping everybody out until it is done."""
         self._changes += 1
         self._open.clear()
@@ -153,7 +150,7 @@ class EngineLoop:
             raise ModelError(f"{self._name} cannot answer: {self.unusable}")
 
 
-async def _called(build: Callable[[], _T]) -> _T:
+async def _called[T](build: Callable[[], T]) -> T:
     return build()
 
 

@@ -6,8 +6,6 @@ the prefix cache and any temperature, but takes a step for each token. A request
 temperature 1 only. So a short candidate is a request of the first kind, a long one of the second.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass

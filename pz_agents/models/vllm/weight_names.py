@@ -5,8 +5,6 @@ network that transformers trains can differ from both: it may be the text part o
 model (Qwen3.5), or have its experts fused into one tensor (Mixtral).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

@@ -7,8 +7,6 @@ network stays the same object: what plays with it sees the adapter, and ``save_p
 the adapter alone, with the path of the weights it belongs to.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import Counter
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """A local model's tokenizer and context, read without its weights."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple

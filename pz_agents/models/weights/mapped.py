@@ -5,8 +5,6 @@ weights. The files are mapped here, and not by safetensors, because pages that w
 the process's memory until it releases them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import mmap

@@ -7,8 +7,6 @@ A GPU loads weights in bfloat16, where rounding to the nearest value would undo 
 update. So on a machine with a GPU such an update is rounded stochastically, which is unbiased.
 """
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ tokens, initialisations that change the base), so peft itself loads all others. 
 works only through peft's wrapper around the network is refused.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Notices that a network's weights have changed, so that what was computed from them is dropped."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

@@ -5,8 +5,6 @@ would complete a line, which messages between neighbours would take many layers 
 n-tuple network, a command also reads the sum of all patterns, and the sum of those in its column.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

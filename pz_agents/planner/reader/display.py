@@ -5,8 +5,6 @@ and so is a line that only lists the commands. A board that is drawn with bars, 
 becomes a grid of one token for each cell.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

@@ -5,8 +5,6 @@ same word elsewhere, the larger and the smaller numbers, and the whole text. A c
 edges from the sentences that chains of shared words lead to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

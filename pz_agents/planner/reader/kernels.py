@@ -1,7 +1,5 @@
 """The loops that build the reader's graph, compiled with numba. Tokens lie in one flat array."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

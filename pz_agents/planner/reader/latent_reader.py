@@ -5,8 +5,6 @@ n-grams. Commands stay n-grams. Words are hashed into the embedding table, so no
 weights has to be stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Lays the tokens of several states and their commands out in flat arrays, without padding."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any

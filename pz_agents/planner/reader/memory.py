@@ -5,8 +5,6 @@ turns at which it occurred. Over a limit of tokens, the sentences that share rar
 present are kept first. What a command revealed, such as a recipe or a map, has a limit of its own.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The reader: a small message-passing network over the tokens of a text (see ``encoding.py``)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import torch

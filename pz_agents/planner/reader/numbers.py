@@ -4,8 +4,6 @@ A number is compared with the others of its state. It is also compared with thos
 the numbers that stand at the same place in similar clauses, such as all prices.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

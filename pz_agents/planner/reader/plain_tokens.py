@@ -4,8 +4,6 @@ It differs from ``tokens.py`` in colour codes, combining marks, scripts without 
 letters, and commands that differ only in case.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from itertools import groupby

@@ -3,8 +3,6 @@
 All matrices are contiguous, and their width D is a multiple of ``LANES``. No bounds are checked.
 """
 
-from __future__ import annotations
-
 import math
 
 from pz_agents.cpu import vectors as v

@@ -1,7 +1,5 @@
 """Sparse products, maxima over groups of tokens and the layer norm, with gradients, on the CPU."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ Prose becomes words, numbers and signs. A row of a board becomes one token for e
 blanks included, so that columns line up. Every line ends with a token of its own.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import struct

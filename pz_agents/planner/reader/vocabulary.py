@@ -1,7 +1,5 @@
 """The words that have an embedding of their own. All others are read as one unknown word."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ command's score is the sum of its tokens' log-probs, as with ``language.reductio
 term keeps the single tokens' probabilities meaningful, which ``priorzero-ppo`` samples from.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

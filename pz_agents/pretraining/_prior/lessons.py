@@ -5,8 +5,6 @@ command is right if it has the same effect as the script's, so `n` matches `nort
 out if no listed command is right, or if all are.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time
@@ -123,7 +121,7 @@ def read_turns(path: Path) -> list[Turn]:
         raise DataError(f"{path} holds no lessons ({error!r}). Delete it to play again") from None
 
 
-def _list_exactly(game: str) -> Generator[Sequence[str] | None, None, None]:
+def _list_exactly(game: str) -> Generator[Sequence[str] | None]:
     """Yield the exact list of commands at each turn of a game's walkthrough.
 
     It has its own environment, so that no list is made for a command that is only tried.

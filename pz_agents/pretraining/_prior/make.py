@@ -1,7 +1,5 @@
 """From a recipe to a prior's folder: gather the lessons, train, save, and test what was saved."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from functools import partial

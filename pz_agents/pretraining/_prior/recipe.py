@@ -1,7 +1,5 @@
 """Settings of ``pz-agents teach-prior``: the lessons, the model and the optimizer."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Literal, Self
 

@@ -8,8 +8,6 @@ may be a number. With ``language.kind`` ``transcript`` the prompt is that prior'
 one of the listed commands. So it is with ``own``, in the model's own template.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Sequence

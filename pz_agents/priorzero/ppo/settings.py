@@ -1,7 +1,5 @@
 """Settings of ``priorzero-ppo``. Open-Reasoner-Zero's names work too (``old_names.toml``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar, Self
 

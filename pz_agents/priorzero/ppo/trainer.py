@@ -4,8 +4,6 @@ The language model samples replies to states from the replay. Each reply is trie
 (``trials.py``), and the model learns from the rewards (``learner.py``).
 """
 
-from __future__ import annotations
-
 from pz_agents.priorzero.ppo.learner import PpoPriorTrainer
 from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer

@@ -6,8 +6,6 @@ the state is played again). What comes of a reply depends on the state, its seed
 and on nothing else that is tried beside it, wherever that happens.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -152,7 +150,7 @@ class Trials:
         commands = dict.fromkeys(answer.command for answer in answers if answer.command)
         try:
             outcomes = self._outcomes(state, [command for command in commands if command])
-        except (ConfigError, DataError):
+        except ConfigError, DataError:
             raise
         except PzError as error:
             _logger.warning("%s cannot be tried: %s", state.key, error)

@@ -5,8 +5,6 @@ RMS. The command is read behind a context. Each distinct pair is encoded once: v
 pz's cache, by the identity of the weights, and the model is loaded only when one is missing there.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import sqlite3

@@ -5,8 +5,6 @@ the best recent episodes, without loops and detours. The policy gradient takes t
 of all recent episodes. The model is asked as ``zeroshot`` asks it, so the result plays alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path

@@ -3,8 +3,6 @@
 The warm start counts as a language model's zero-shot scores do in ``on_planner.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -4,8 +4,6 @@ A turn's hindsight label is the first command of the shortest known ending that 
 there. Replays in the game check each ending. In later rounds the tutor's own episodes get labels.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

@@ -7,8 +7,6 @@ state's list. The head is fitted by cross-entropy to the best episodes that the 
 without their loops and detours. It sees no demonstration. Before its first lesson it is uniform.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 from pathlib import Path

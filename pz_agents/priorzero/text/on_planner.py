@@ -14,8 +14,6 @@ is turned off. A planner that `is_plain` measures it by undiscounted return, and
 the edges alone.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Sequence
@@ -369,7 +367,8 @@ class GuidedPlannerAgent(PlannerAgent):
             raise ConfigError(f"prior_weight is a number from 0; got {prior_weight}")
         self._weights, self._mode = PriorWeights((prior_weight,)), mode
         self._load_prior(stored, place, state)
-        super().__init__(folder=folder, **kwargs | ({"search": "none"} if mode != "both" else {}))
+        kwargs |= {"search": "none"} if mode != "both" else {}
+        super().__init__(folder=folder, **kwargs)
 
     def _load_prior(self, stored: GuidedPlannerSettings, place: Path, state: Any) -> None:
         self._prior: LanguagePrior | None = None

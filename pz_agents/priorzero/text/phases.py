@@ -9,8 +9,6 @@ The model's passes are expensive, so it joins last:
 They share a ``Student``, which holds the model and all of their state that is saved.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterable, Sequence
@@ -255,7 +253,7 @@ class Teaching(_StudentPhase):
             return True
         if not (options.stop_early and self._rows):
             return False
-        return token_loss * mean([row.mask.sum() for row in self._rows]) < _LOW_LOSS
+        return token_loss * mean([int(row.mask.sum()) for row in self._rows]) < _LOW_LOSS
 
     def _record_trial(self, trial: Trial, step: int) -> None:
         state, options = self._student.state, self._settings.teaching

@@ -1,7 +1,5 @@
 """The prior that guides the planner's search: the warm start, or a language model."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

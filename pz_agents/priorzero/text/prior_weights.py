@@ -4,8 +4,6 @@ Each training episode plays with one weight. Older returns count less, because t
 changes as the player learns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The mistakes are its own samples, and commands that the game does not list. A la
 both kinds, and would otherwise never have seen what to do next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Decides what ``language.kind=auto`` means: a model's zero-shot scores, or the learned prior."""
 
-from __future__ import annotations
-
 import contextlib
 
 import numpy as np

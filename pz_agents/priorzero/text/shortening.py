@@ -6,8 +6,6 @@ only if the outcome is as good. A loop in which the player found something out s
 the model would learn to guess.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ model alone; and the search with the model as its prior. A trial decides between
 run's last one. The search with the model takes over if it clearly leads on that trial's tasks.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
@@ -76,7 +74,8 @@ class TeachingState:
     def read(cls, policy: Path) -> TeachingState:
         """Return the state that a policy's folder holds."""
         stored = read_part(policy, STATE_FILE)
-        return cls(**stored | {"outcomes": Validation.of(stored["outcomes"])})
+        stored["outcomes"] = Validation.of(stored["outcomes"])
+        return cls(**stored)
 
     def end_step(self, step: int, next_phase: _PhaseName | None = None) -> None:
         """Record that ``step`` was learned, and that ``next_phase`` begins after it."""

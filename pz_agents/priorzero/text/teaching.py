@@ -5,8 +5,6 @@
 without one.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Self

@@ -13,8 +13,6 @@ A step is ``collect`` and then ``learn``. In the phase "search", the planner's a
 ``_list_phases`` says what it does.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from pathlib import Path

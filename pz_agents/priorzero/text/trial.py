@@ -11,8 +11,6 @@ The model's turns are expensive. So the trial ends as soon as the teacher clearl
 episode ends when the model is stuck.
 """
 
-from __future__ import annotations
-
 import re
 import statistics
 from collections import Counter

@@ -1,7 +1,5 @@
 """The agent of a run in which the warm start has taught a language model."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

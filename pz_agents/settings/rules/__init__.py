@@ -4,8 +4,6 @@ A rule reads the draft, and yields values with a reason. Only missing values are
 choice of a setting stands. ``--why`` prints the reasons.
 """
 
-from __future__ import annotations
-
 from pz_agents.methods import TEXT_PRIORZERO
 from pz_agents.settings.draft import Draft, Rule
 from pz_agents.settings.presets import NONE

@@ -4,8 +4,6 @@ RL follows the R3L study, `priorzero` its paper, and `priorzero-ppo` Open-Reason
 brings sizes and rates, and never a game's arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rules for the planner: its warm start, the language model that this teaches, and its length."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pz_agents.models import KINDS

@@ -1,7 +1,5 @@
 """Rules for the algorithms that train a language model alone, such as GRPO."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator, Mapping, Sequence

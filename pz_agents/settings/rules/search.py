@@ -1,7 +1,5 @@
 """Rules for the methods that search, and for the language model that is their prior."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rules for a run's tasks, lists of commands and turn limit. None changes a game's rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

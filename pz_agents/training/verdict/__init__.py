@@ -4,15 +4,13 @@ All three play the same episodes. ``verdict.json`` holds each episode's figures 
 everything here follows from them. ``judge.py`` plays the episodes. Reading needs no torch.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import statistics
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pz_agents.migrate import upgrade_verdict
 from pz_agents.policy_records.runs import find_run_folder, read_run_settings
@@ -258,10 +256,7 @@ class Verdict:
         return "\n".join((*lines, *(f"  {note}" for note in self.notes)))
 
 
-_Path = Path if TYPE_CHECKING else type(Path())  # before Python 3.12, Path has no subclasses
-
-
-class PolicyPath(_Path):  # type: ignore[misc, valid-type]
+class PolicyPath(Path):
     """The folder of a run's trained policy: a ``Path`` that also has the run's ``verdict``."""
 
     @property

@@ -1,7 +1,5 @@
 """The lines that a verdict and ``eval`` print for a game with several attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from pz_agents.rollout.attempts import NO_MEMORY

@@ -10,8 +10,6 @@ In a run with `minutes`, the players share the time that is left, and play fewer
 must. The result always plays its first few. The others then play no more than it did.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time
@@ -248,7 +246,7 @@ class Judge:
         """Store why the episodes could not be played, and let the run go on."""
         try:
             yield
-        except (LostError, LimitReachedError):
+        except LostError, LimitReachedError:
             raise
         except PzError as error:
             check_no_refusal(self._folder)

@@ -4,8 +4,6 @@ Success and the score are shares of a maximum. They miss a gain where points lie
 the maximum, and where a game pays rewards that are no part of its score, such as a cost per step.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 The test and the intervals are those of one run's verdict. Nothing is played.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence, Set

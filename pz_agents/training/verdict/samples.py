@@ -5,8 +5,6 @@ Episodes of one task are no independent samples: a greedy policy repeats itself.
 each episode is a sample.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ That needs a start which follows from the settings alone: a seed, and models tha
 A user's model, run or code may change before the run ends, so it plays before the first step.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import tempfile

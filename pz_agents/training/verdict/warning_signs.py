@@ -1,7 +1,5 @@
 """Warns when the metrics of a run show that it cannot learn, and names the measured cause."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Iterable, Mapping

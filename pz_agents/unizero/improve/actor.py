@@ -3,8 +3,6 @@
 A tree without trust cannot change a choice. With `improve.tree_share`, most episodes then skip it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import replace

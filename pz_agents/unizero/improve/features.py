@@ -1,7 +1,5 @@
 """The features that the value head and the advantage head read of a root."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ phi of a command, and the behaviour policy mu:
 Some training episodes ignore the prior. It loses weight if their returns are clearly higher.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import NormalDist

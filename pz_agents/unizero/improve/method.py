@@ -1,7 +1,5 @@
 """UniZero's step with the heads, which are fitted before the episodes enter the replay."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The statistics of the improved root: ridge regression, GAE, and tests of forecasts."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

@@ -13,8 +13,6 @@ shown at all. Only if `{? a @ X}` has no result, just its sentence is left out. 
 compares rows of different code says so.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ They are plain data. Every file and the terminal show them, and the JSON file ho
 A new field goes at the end of its class and has a default.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace

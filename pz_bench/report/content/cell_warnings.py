@@ -1,7 +1,5 @@
 """What the cells know beside their scores: warnings, and weights that did not change or differ."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator, Mapping, Sequence

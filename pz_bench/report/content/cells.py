@@ -1,7 +1,5 @@
 """A score as a cell of a table: its number in the column's unit, its bar, and its marks."""
 
-from __future__ import annotations
-
 import math
 import re
 import statistics

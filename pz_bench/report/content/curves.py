@@ -1,7 +1,5 @@
 """Learning curves, from the metrics that training wrote into the store."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The tables and notes that only a table of games has: published scores."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from pz_bench.report.content.board import Environment, Leaderboard, PublishedMethod

@@ -4,8 +4,6 @@ A table of games has only a few Jericho games, and its trained rows learn from e
 as UniZero and DRRN do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The first table of a leaderboard: a line a row, a column an environment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import quote

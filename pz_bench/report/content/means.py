@@ -1,7 +1,5 @@
 """Means over several environments, and the difference between two rows' means."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -8,8 +8,6 @@ matrix's labels replace these names: cells of one row label are one row, and two
 two columns.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

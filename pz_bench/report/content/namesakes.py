@@ -5,8 +5,6 @@ each is shown with the fewest folders that tell it from the rest: ``v1/agent.py`
 Contents are known from the cells' identities; no file is read.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter

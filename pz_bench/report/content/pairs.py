@@ -4,8 +4,6 @@ Two rows are compared on an environment only where both have finished it. A row 
 its starting model only if the two played alike: another ``choose`` alone can move a score.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 

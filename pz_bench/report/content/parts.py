@@ -1,7 +1,5 @@
 """The matrix's layout of a page: its ranked tables, published figures and display names."""
 
-from __future__ import annotations
-
 import fnmatch
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@
 table of games shows, with their budgets and handicaps.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set

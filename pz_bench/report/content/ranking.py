@@ -9,8 +9,6 @@ its rivals are compared: it could not lose there. A row of ``pz-bench add`` need
 column. No row is ranked while it has a pending cell.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

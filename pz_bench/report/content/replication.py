@@ -4,8 +4,6 @@ A claim's two rows have the corrected p-value of the page's comparisons. Rows th
 compare anyway are added to them, corrected over all such claims.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple

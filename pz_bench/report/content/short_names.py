@@ -1,7 +1,5 @@
 """Short names of rows: their labels without what all rows have in common."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Rows that finished the same games share a table, and the published scores are av
 those games. A cell whose tasks, limits or rules are not the matrix file's is in no such table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

@@ -4,8 +4,6 @@ A game with several attempts also gets a column for each of the earlier ones, an
 All are scored from the same episodes, so nothing is played for them. They are in no rank or mean.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace

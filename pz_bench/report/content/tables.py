@@ -3,8 +3,6 @@
 The columns of an environment's own table are ``pz_bench.scores.COLUMNS``.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from pz_bench import scores

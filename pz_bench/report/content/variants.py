@@ -4,8 +4,6 @@ A row has the name that all its cells share. Where they differ, or a matrix has 
 the name stands at the score.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from pz_agents.algorithms import TRAINERS

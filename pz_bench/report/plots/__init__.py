@@ -6,8 +6,6 @@ A profile shows, for each score, the share of runs (seed x environment) above it
 A panel shows the references and the best rows; the tables hold all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial

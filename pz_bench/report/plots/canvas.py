@@ -4,8 +4,6 @@ The same figure gives the same bytes: no dates, a fixed salt for SVG ids, matplo
 defaults, no global state.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import itertools

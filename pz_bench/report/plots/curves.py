@@ -6,8 +6,6 @@ the highest seed. Percentages all have one scale, and so have rewards up to 1. A
 shows its evaluations by environment steps, because its training episodes explore.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any

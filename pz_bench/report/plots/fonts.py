@@ -3,8 +3,6 @@
 Plots without such letters use no font of this machine, so they are the same everywhere.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import NamedTuple
 
@@ -43,7 +41,7 @@ def _installed_fonts() -> list[font_manager.FontEntry]:
     for path in sorted(set(font_manager.findSystemFonts()) - known):
         try:
             manager.addfont(path)
-        except (OSError, RuntimeError, ValueError):  # FreeType cannot read every font file
+        except OSError, RuntimeError, ValueError:  # FreeType cannot read every font file
             continue
     # "Last Resort" has a box for every letter.
     upright = (e for e in manager.ttflist if e.style == "normal" and "Last Resort" not in e.name)
@@ -55,6 +53,6 @@ def _installed_fonts() -> list[font_manager.FontEntry]:
 def _lacking(path: str, letters: str) -> str:
     try:
         font = font_manager.get_font(path)
-    except (OSError, RuntimeError):  # it was removed, or has only bitmaps
+    except OSError, RuntimeError:  # it was removed, or has only bitmaps
         return letters
     return "".join(letter for letter in letters if not font.get_char_index(ord(letter)))

@@ -1,7 +1,5 @@
 """What the page says of its scores beside the tables, in the form that a paper needs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from pz_bench.report.content.board import Leaderboard

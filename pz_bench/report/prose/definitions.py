@@ -1,7 +1,5 @@
 """What the numbers of a leaderboard mean, as the end of each page says it."""
 
-from __future__ import annotations
-
 from pz_bench import scores
 from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.content.cells import link, metric_name

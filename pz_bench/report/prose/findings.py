@@ -1,7 +1,5 @@
 """The sentences that open a leaderboard: its written answer, or else what the results say."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from pz_bench.report.content.board import Lead, Leaderboard

@@ -3,8 +3,6 @@
 Each footnote stands once, and only under a table that needs it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What a table lacks, why, and how to add it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Lists of rows, columns and places of a table, as parts of a sentence."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 

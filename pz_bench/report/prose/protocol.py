@@ -1,7 +1,5 @@
 """How a table's rows were played and trained: one footnote, and a paragraph for a paper."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from pz_bench.report.content.board import Environment, Leaderboard

@@ -1,7 +1,5 @@
 """The table and the sentences that show where measured rows stand among published ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

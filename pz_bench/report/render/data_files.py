@@ -3,8 +3,6 @@
 No key and no column ever goes, and CSV columns keep their positions: new ones are added at the end.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import json
@@ -75,7 +73,7 @@ def as_csv(board: Leaderboard) -> str:
 
 
 def _write_score(score: Score, column: str, stand_in: str | None) -> dict[str, Any]:
-    line = asdict(score) | {"column": column, "stand_in": stand_in}
+    line: dict[str, Any] = asdict(score) | {"column": column, "stand_in": stand_in}
     line |= {name: " ".join(map(str, line[name])) for name in ("seeds", "seed_values")}
     line |= {name: "; ".join(line[name]) for name in ("changes", "doubts")}
     for name in ("pass_at", "truncated"):

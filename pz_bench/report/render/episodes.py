@@ -4,8 +4,6 @@ It counts the failures of all episodes, and holds as many episodes and training 
 fixed size. ``pz-bench view`` shows the others.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import shlex

@@ -5,8 +5,6 @@ paste its parts. It is plain ASCII. Users' text is escaped; a character that LaT
 lack is written as its code point, ``[U+6A21]``, and ``missing_letters`` finds these.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Collection, Iterator, Sequence

@@ -4,8 +4,6 @@ It draws with no library, since it is written every few seconds. It reloads itse
 has stopped, and a page that is no longer renewed says that its run is gone.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

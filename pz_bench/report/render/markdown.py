@@ -3,8 +3,6 @@
 Tests of pairs, each environment's details and lists of seeds are in the HTML page and the JSON.
 """
 
-from __future__ import annotations
-
 import html
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A leaderboard on the terminal: the first table and a few lines, or with all its notes."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator, Sequence

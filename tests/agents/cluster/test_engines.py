@@ -365,9 +365,11 @@ def test_a_tensor_larger_than_a_packet_travels_in_parts(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as meeting, ThreadPoolExecutor(1) as pool:
         joined = pool.submit(Measured, 1, 2, *meeting.getsockname(), "gloo", 60.0)
         group = Measured(0, 2, "127.0.0.1", meeting, "gloo", 60.0)
-        arrived = pool.submit(joined.result().receive, [tensor.to("meta") for tensor in sent])
+        arrived = [tensor.new_empty(tensor.shape) for tensor in sent]
+        receiving = pool.submit(joined.result().receive_into, arrived)
         group.send(sent)
-        torch.testing.assert_close(arrived.result(), sent, atol=0, rtol=0)
+        receiving.result()
+        torch.testing.assert_close(arrived, sent, atol=0, rtol=0)
     assert max(sizes) == 50
 
 

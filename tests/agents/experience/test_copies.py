@@ -182,12 +182,12 @@ def test_round_trip_compares_content(learned, loaded, is_lost):
     assert bool(list_lost({}, hashes, SimpleNamespace(value=loaded))) == is_lost
 
 
-@pytest.mark.filterwarnings("ignore:.*torch.jit")
-def test_frozen_torchscript_network_is_scored(tmp_path):
+def test_network_without_a_mode_is_scored(tmp_path):
     Path("scripted.py").write_text(
         f"{AGENTS}\nimport torch\nclass Scripted(Learning):\n"
         "    def load(self, folder):\n"
-        "        self.net = torch.jit.freeze(torch.jit.script(torch.nn.ReLU().eval()))\n"
+        "        self.net = torch.nn.ReLU()\n"
+        "        del self.net.training  # as torch.jit.freeze does, before torch 2.16\n"
     )
     with Learner("./scripted.py:Scripted", None, {}).restore(tmp_path, training=False) as agent:
         assert agent.net(torch.ones(1)) == 1

@@ -50,7 +50,7 @@ class Wait(BaseModel, extra="forbid"):
 
 class Then(BaseModel):
     kind: Literal["then"] = "then"
-    action: "Go | Wait | Then" = Field(discriminator="kind")
+    action: Go | Wait | Then = Field(discriminator="kind")
 
 
 class Pair(NamedTuple):

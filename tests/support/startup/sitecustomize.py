@@ -48,8 +48,16 @@ class ImportUtils(SourceFileLoader):
         module.is_scipy_available = lambda: False
 
 
+@atexit.register
+def leave_objects():
+    """End as `pz-agents` does; see ``skip_collection_at_exit``."""
+    gc.freeze()
+    if "triton" in sys.modules:
+        sys.stderr.flush()
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
+
+
 sys.meta_path.insert(0, ImportUtils)
-atexit.register(gc.freeze)  # as `pz-agents` does
 
 if "PZ_TEST_FORK_SERVER" in os.environ and sys.argv[0].endswith("/workers/default_worker.py"):
     import fork_server
