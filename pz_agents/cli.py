@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pz_agents._exit import skip_collection_at_exit
 from pz_agents.commands.algorithms import check, init_app
 from pz_agents.commands.shared import (
     DATA_HELP,
@@ -34,7 +35,6 @@ from pz_agents.commands.shared import (
 from pz_agents.commands.waiting import show_wait
 from pz_agents.evaluation.cli import evaluate
 from pz_agents.pretraining.cli import pretrain, teach_prior
-from pz_envs.platforms import skip_collection_at_exit
 
 if TYPE_CHECKING:
     from pz_agents.training.settings import RunSettings

@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from pz_agents._exit import skip_collection_at_exit
 from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
 from pz_bench.commands.options import examples
 from pz_bench.commands.printing import open_console, print_json, say, warn
-from pz_envs.platforms import skip_collection_at_exit
 
 if TYPE_CHECKING:
     from pz_bench.runner.job import Job

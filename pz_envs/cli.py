@@ -6,7 +6,9 @@ error that pz raises on purpose is one line on standard error: exit 2 for wrong 
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import gc
 import json
 import sys
 import textwrap
@@ -23,7 +25,7 @@ import typer
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, DataError, PzError, require
 from pz_envs.foreign import _TOKEN_VARIABLE
-from pz_envs.platforms import count_cores, skip_collection_at_exit
+from pz_envs.platforms import count_cores
 
 if TYPE_CHECKING:
     from pz_envs.families import EnvRow
@@ -57,7 +59,7 @@ app.add_typer(data_app, name="data")
 
 def main() -> None:
     """Run the command line; the entry point of the ``pz-envs`` script."""
-    skip_collection_at_exit()
+    atexit.register(gc.freeze)  # else Python looks through all modules for garbage as it ends
     try:
         app(prog_name="pz-envs")
     except PzError as error:

@@ -5,9 +5,7 @@ library alone. What depends on torch's build and the CPU's instructions is in
 ``pz_agents.cpu.features``.
 """
 
-import atexit
 import contextlib
-import gc
 import math
 import os
 import resource
@@ -147,15 +145,3 @@ def read_boot_id() -> str:
             return file.read().strip()
     except OSError:
         return ""
-
-
-def skip_collection_at_exit() -> None:
-    """Let this process end without taking its modules apart, which takes seconds with torch."""
-    atexit.register(_leave_objects)
-
-
-def _leave_objects() -> None:
-    gc.freeze()
-    if "triton" in sys.modules:  # it would list its frozen objects as leaks, on 25 lines
-        sys.stderr.flush()
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)

@@ -8,9 +8,9 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Protocol
 
+from pz_agents._exit import skip_collection_at_exit
 from pz_agents.runtime._logs import begin_log, name_log, record_error
 from pz_envs.imports import pause_gc
-from pz_envs.platforms import skip_collection_at_exit
 
 CALL_SECONDS = 600.0
 """How long a call may take where nothing else is said."""

@@ -204,6 +204,7 @@ adjust:
   # The parts are those of UniZero's world model, also with a model that does not know the game.
   - {algorithm: priorzero, train: {world_model: latent}}
   - {algorithm: "*zero*", env: "pz/ScienceWorld*", train: {steps: 12, episodes_per_step: 16}}
+  - {algorithm: *rl, model: mini-countdown, train: {max_new_tokens: 112}}
   # The preset's rate for this model is for batches of 128 episodes.
   - {row_label: "grpo, 320*", model: mini-math, train: {learning_rate: 2.0e-4}}
   # A model decodes alike before and after training.

@@ -87,7 +87,7 @@ def open_table(table: str, runs: Path, *, replaces: bool) -> store.Suite:
         known = list(filter(find_published_store, matrix_names()))
         raise ConfigError(
             f"No published table `{table}`.{did_you_mean(table, known)} Name one that comes with "
-            f"pz ({', '.join(known)}), or a packed store such as leaderboards/study.tar.xz"
+            f"pz ({', '.join(known)}), or a packed store such as leaderboards/routes.tar.xz"
         )
     with tempfile.TemporaryDirectory() as scratch:
         unpack(archive, Path(scratch))

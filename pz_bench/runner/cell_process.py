@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pz_agents._exit import skip_collection_at_exit
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
@@ -67,7 +68,6 @@ from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import Locked, write_atomic
 from pz_envs.imports import collect_rarely
-from pz_envs.platforms import skip_collection_at_exit
 from pz_envs.process_child import encode, receive
 
 if TYPE_CHECKING:

@@ -488,3 +488,11 @@ def test_a_search_run_names_itself_takes_own_metrics_and_gives_its_episodes(
     seen = [env.reset(seed=episode["seed"])[0], *(env.step(a)[0] for a in episode["actions"])]
     assert all(text in state for text, state in zip(seen, episode["states"], strict=True))
     assert episode["visits"][0][episode["commands"][0].index(episode["actions"][0])] > 0
+
+
+def test_a_quick_exit_lists_no_leaks_of_triton():
+    if not importlib.util.find_spec("triton"):
+        pytest.skip("torch's CPU build has no triton")
+    code = "import triton, pz_agents._exit as p; p.skip_collection_at_exit(); exit('said')"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env={})
+    assert done.stderr == "said\n"

@@ -57,6 +57,25 @@ def test_row_label_adjusts_one_row():
     assert [training_settings(spec).learning_rate for spec in cells] == [6e-4, 2e-4]
 
 
+def test_exclude_matches_the_model_of_a_search():
+    row = {"algorithms": ["priorzero"], "environments": [MATH], "models": ["mini", "mini-math"]}
+    [cell] = expand(load_matrix({"rows": [row], "exclude": [{"model": "mini"}]}))
+    assert training_settings(cell).language.model == "mini-math"
+
+
+def test_planner_takes_the_model_of_its_row():
+    row = {"algorithms": ["planner", "unizero"], "environments": [SOKOBAN], "models": ["mini"]}
+    planner, unizero = map(training_settings, expand(load_matrix({"rows": [row]})))
+    assert planner.language.model == "mini"
+    assert getattr(unizero, "language", None) is None
+
+
+def test_countdown_is_scored_by_sampling():
+    row = {"algorithms": ["grpo", "zeroshot"], "models": ["mini-countdown"]}
+    cells = expand(load_matrix({"rows": [row | {"environments": ["pz/Countdown-v0"]}]}))
+    assert [agent_kwargs_of(cell)["temperature"] for cell in cells] == [1.0, 1.0]
+
+
 def test_plays_like_needs_an_algorithm():
     with pytest.raises(ConfigError, match="Did you mean `grpo`"):
         math_rows("tiny", algorithms=("react",), plays_like="grop")

@@ -1,6 +1,5 @@
 """What differs between platforms, with macOS pretended where it matters."""
 
-import importlib.util
 import os
 import subprocess
 import sys
@@ -110,11 +109,3 @@ def test_on_macos_a_process_ends_when_its_memory_passes_the_limit():
     )
     assert (done.returncode, done.stdout) == (1, "within\n")
     assert "more than 64 MiB" in done.stderr
-
-
-def test_a_quick_exit_lists_no_leaks_of_triton():
-    if not importlib.util.find_spec("triton"):
-        pytest.skip("torch's CPU build has no triton")
-    code = "import triton, pz_envs.platforms as p; p.skip_collection_at_exit(); exit('said')"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env={})
-    assert done.stderr == "said\n"

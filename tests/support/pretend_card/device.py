@@ -259,6 +259,8 @@ def _patch_constructors():
 class _Done(contextlib.nullcontext):
     """A stream, an event or a device guard: there is never anything to wait for."""
 
+    stream_id = device_index = device_type = 0
+
     def __init__(self, *_, **__):
         super().__init__(self)
 
@@ -270,6 +272,12 @@ class _Done(contextlib.nullcontext):
 
 
 def _patch_cuda():
+    import trl.kernels.chunked_logprob
+    import trl.trainer.utils
+
+    # Triton's kernels need a real card.
+    trl.kernels.chunked_logprob._TRITON_AVAILABLE = False
+    trl.trainer.utils.is_triton_available = lambda: False
     answers = {
         "is_available": True,
         "is_initialized": True,
