@@ -7,6 +7,7 @@ pz's hashed n-grams and are not read by a GRU.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -156,9 +157,11 @@ class DrrnTrainer(ActingTrainer):
         policy, network, texts = policy_folder(folder), QNetwork(), Texts(_BUCKETS)
         settings = read_settings(policy)
         load_weights(network, policy)
-        return ActorAgent(
-            texts, lambda env: DrrnActor(network, texts, settings, slots), slots=slots
-        )
+
+        def make_actor(texts: Texts, env: str) -> DrrnActor:
+            return DrrnActor(network, texts, settings, slots)
+
+        return ActorAgent(texts, partial(make_actor, texts), slots=slots)
 
     def save(self, folder: Path) -> None:
         """Also write the network, its optimizer and the replay."""

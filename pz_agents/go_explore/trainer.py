@@ -6,6 +6,7 @@ memory alone.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -112,11 +113,11 @@ class GraphTrainer(ActingTrainer):
         counters = stored.get("counters", ())
         needed = read_needed_commands(policy)
 
-        def make_actor(env: str) -> BaseActor:
+        def make_actor(texts: Texts, env: str) -> BaseActor:
             follower = PathActor(texts, settings, slots, paths, counters)
             return offer_commands(follower, needed, settings)
 
-        return ActorAgent(texts, make_actor, slots=slots)
+        return ActorAgent(texts, partial(make_actor, texts), slots=slots)
 
     def save(self, folder: Path) -> None:
         """Also write the graph, and its best paths as the policy."""

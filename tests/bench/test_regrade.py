@@ -116,7 +116,8 @@ def test_corrected_answer_is_regraded_and_not_measured_again(tmp_path, capsys, m
         capsys.readouterr()
         assert main(["run", "--matrix", "m.json"]) == 0
         assert "warning" not in "".join(capsys.readouterr())
-        assert (store.read_suite(runs, "m"), store.load(runs)) == (suite, cells)
+        assert store.read_suite(runs, "m") == suite
+        assert store.load(runs) == cells
 
 
 @pytest.mark.slow

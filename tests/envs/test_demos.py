@@ -24,6 +24,7 @@ CHEAP = [
     "Hanoi",
     "FrozenLake",
     "Vault",
+    "Lock",
 ]
 """An environment of each family whose expert is quick."""
 

@@ -57,6 +57,7 @@ def test_training_starts_when_several_gpus_are_visible(tmp_path, monkeypatch, gp
 
     monkeypatch.setattr(trl, "GRPOConfig", as_on_a_gpu)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)  # a CUDA build may count them
     train(settings(steps=1), tmp_path)
     assert seen == [gpus]
     assert len(read_metrics(tmp_path / "metrics.jsonl")) == 1
