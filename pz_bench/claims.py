@@ -1,5 +1,7 @@
 """What a matrix claims about its rows before it is run, and when an interval bears a claim out."""
 
+from __future__ import annotations
+
 from typing import Literal
 
 import pydantic

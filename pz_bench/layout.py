@@ -1,5 +1,7 @@
 """What a matrix says about its page: the tables that open it, and published figures beside ours."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Literal
 

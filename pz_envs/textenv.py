@@ -6,6 +6,8 @@ family means the same by every key. The same seed gives the same episode in any 
 limits are not the environment's business: the rollout loop or Gymnasium's TimeLimit sets them.
 """
 
+from __future__ import annotations
+
 import functools
 import json
 import math

@@ -34,6 +34,8 @@ tokens with large ratios keep their gradient.
 rollouts. It takes updates as GRPO does, and what it gains is not due to the reward.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Sequence
 from dataclasses import replace

@@ -11,6 +11,8 @@ real list of commands, and the mix is what the search gets, bit for bit. Inside 
 model's policy stays alone.
 """
 
+from __future__ import annotations
+
 import math
 import time
 from collections.abc import Sequence

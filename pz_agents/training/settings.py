@@ -4,6 +4,8 @@ Those of the algorithms with a world model are made of the same parts; they are 
 ``unizero.settings``, ``priorzero.settings`` and ``priorzero.ppo.settings``.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Any, ClassVar, Literal, Self

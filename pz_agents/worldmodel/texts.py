@@ -7,6 +7,8 @@ without them, a quarter of the observations of a text game stand for more than o
 An ``Encoder`` can read the states instead, and a caller may give a text features of its own.
 """
 
+from __future__ import annotations
+
 import itertools
 import re
 import zlib

@@ -1,5 +1,7 @@
 """What a cell measures, and the names that tables and messages give it."""
 
+from __future__ import annotations
+
 import contextlib
 import json
 from collections.abc import Mapping

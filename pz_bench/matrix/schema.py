@@ -1,5 +1,7 @@
 """The keys of a matrix file."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Mapping
 from typing import Any

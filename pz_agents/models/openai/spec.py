@@ -1,5 +1,7 @@
 """Reads the spec of an API model: ``openai:MODEL[@URL]?tokenizer=FOLDER&timeout=60``."""
 
+from __future__ import annotations
+
 import re
 from pathlib import Path
 from typing import Any, Literal
