@@ -2,9 +2,12 @@
 
 It plays the same game files as the native engine, some thousand times slower, and serves as its
 measure and as the fallback for files that the native engine does not cover. The child is needed
-because the engine's translator replaces ``sys.argv`` and ``sys.stdout``.
+because the engine's translator replaces ``sys.argv`` and ``sys.stdout``. The original evaluates the
+expressions of a grammar as Python, so that a game file is a program; here they are read instead
+(names, their text attributes, strings, ``+`` and ``or``) and anything else is refused.
 """
 
+import ast
 import importlib.util
 from collections.abc import Mapping
 from typing import Any
@@ -19,6 +22,7 @@ _GAMES_A_PROCESS = 50
 _COMMAND_S = 60.0
 _LOADING_S = 240.0
 """Seconds that starting a game and planning may take."""
+_ATTRIBUTES = ("name", "id", "type", "definite", "indefinite", "adj", "noun")
 
 
 class ReferenceHousehold:
@@ -105,11 +109,7 @@ class Engine:
 
     def __init__(self) -> None:
         textgen: Any = require("textworld.envs.pddl.textgen", _INSTALL)
-        if not hasattr(textgen, "CSGExpressionError"):
-            raise ConfigError(
-                f"TextWorld before 1.8 runs a game file as a program: {install_command(_INSTALL)}"
-            )
-        self._refusal = textgen.CSGExpressionError
+        textgen.EvalSymbol.derive = _derive
         self._texts: tuple[str, str, str] | None = None
         self._env: Any = None
 
@@ -121,10 +121,7 @@ class Engine:
             alfred = require("alfworld.agents.environment.alfred_tw_env", _INSTALL)
             infos = core.EnvInfos(won=True, admissible_commands=True)
             env = alfred.AlfredDemangler(pddl.PddlEnv(infos))
-            try:
-                env.load({"pddl_domain": domain, "pddl_problem": problem, "grammar": grammar})
-            except self._refusal as error:
-                raise DataError(f"the grammar has an unknown expression: {error}") from None
+            env.load({"pddl_domain": domain, "pddl_problem": problem, "grammar": grammar})
             self._env, self._texts = env, (domain, problem, grammar)
         return self._reply(self._env.reset())
 
@@ -154,3 +151,39 @@ def check_installed() -> None:
                 f"`{module}`, of ALFWorld's reference engine, is not installed. "
                 f"Install it (g++ is needed): {install_command(_INSTALL)}"
             )
+
+
+def evaluate(expression: str, variables: Mapping[str, Any]) -> Any:
+    """Return the value of a grammar's expression without running it.
+
+    Raises:
+        DataError: the expression is more than names, text attributes, strings, ``+`` and ``or``.
+    """
+    try:
+        return _value(ast.parse(expression.strip(), mode="eval").body, variables)
+    except (SyntaxError, TypeError, ValueError) as error:
+        raise DataError(f"the game's grammar has an unknown expression: {expression!r}") from error
+
+
+def _value(node: ast.expr, variables: Mapping[str, Any]) -> Any:
+    match node:
+        case ast.Constant(value=str(text)):
+            return text
+        case ast.Name(id=name) if name in variables:
+            return variables[name]
+        case ast.Attribute(value=ast.Name(id=name), attr=attribute) if (
+            name in variables and attribute in _ATTRIBUTES
+        ):
+            return getattr(variables[name], attribute)
+        case ast.BinOp(left=left, op=ast.Add(), right=right):
+            return _value(left, variables) + _value(right, variables)
+        case ast.BoolOp(op=ast.Or(), values=values):
+            return next((value for value in (_value(v, variables) for v in values) if value), None)
+    raise ValueError(ast.dump(node))
+
+
+def _derive(symbol: Any, context: Any = None) -> list[Any]:
+    """Stand in for ``EvalSymbol.derive``, whose ``eval`` fails in today's Python."""
+    textgen = require("textworld.envs.pddl.textgen", _INSTALL)
+    variables = (context or symbol.context)["variables"]
+    return [textgen.TerminalSymbol(evaluate(symbol.expression, variables))]

@@ -21,7 +21,7 @@ from pz_envs.alfworld.env import ALFWorldEnv
 from pz_envs.alfworld.games import load_games
 from pz_envs.alfworld.household import TASK_TYPES, generate, with_original_texts
 from pz_envs.alfworld.native import NOTHING, Record
-from pz_envs.alfworld.reference import ReferenceHousehold
+from pz_envs.alfworld.reference import ReferenceHousehold, evaluate
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, EnvError, install_command
 from pz_envs.process import Worker
@@ -193,3 +193,28 @@ def test_without_the_reference_engine_the_error_says_how_to_install_it(
         ALFWorldEnv(source="generated", engine="reference").reset(seed=0)
     with pytest.raises(ConfigError, match="allowed are native, reference"):
         ALFWorldEnv(source="generated", engine="fast")  # type: ignore[arg-type]
+
+
+class _Named:
+    name, indefinite, _secret = "mug 1", "a", "hidden"
+
+
+@pytest.mark.parametrize(
+    ("expression", "value"),
+    [
+        ("o.indefinite + ' ' + o.name", "a mug 1"),
+        ("o.name or o.indefinite", "mug 1"),
+        ("'' or o.name", "mug 1"),
+    ],
+)
+def test_expressions_of_the_grammar_are_read(expression: str, value: str) -> None:
+    assert evaluate(expression, {"o": _Named()}) == value
+
+
+@pytest.mark.parametrize(
+    "expression",
+    ["exec('1')", "o._secret", "o.name.upper()", "o.__class__", "x.name", "1", "o.name[0]", "a b"],
+)
+def test_an_expression_that_does_more_is_refused(expression: str) -> None:
+    with pytest.raises(DataError, match="unknown expression"):
+        evaluate(expression, {"o": _Named()})
