@@ -5,8 +5,6 @@ A reader sees the old file or the new one, never half of either. A lock has one 
 and a holder that dies, however it dies, is no obstacle.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -6,8 +6,6 @@ command; from a pipe or a file the same lines give the same play. A transcript i
 flushed line by line, so that nothing is lost when the terminal closes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sys

@@ -7,8 +7,6 @@ YAML is read as PyYAML reads it, with four differences: ``1e-4`` is a number, ``
 is text, and a key such as ``on`` or ``no`` is text.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

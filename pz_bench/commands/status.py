@@ -5,8 +5,6 @@ over a shared disk, and no run is slowed by it. Episodes are read only of the ce
 and again only when there are more.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

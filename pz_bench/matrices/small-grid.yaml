@@ -41,12 +41,7 @@ rows:
         env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
         episodes: 100
         max_turns: 1
-    agent_kwargs: {choose: false, temperature: 1.0, max_new_tokens: 256}
-    train:
-      <<: &short {preset: recommended, verdict_episodes: 0, eval_episodes: 0}
-      steps: 6
-      max_new_tokens: 256
-      eval_temperature: 1.0
+    train: {<<: &short {verdict_episodes: 0, eval_episodes: 0}, steps: 6}
   # UniZero needs a list of commands, which Countdown and math lack.
   - <<:
       - &priorzero {label: *label, skip_adjust: true, algorithms: [priorzero, random]}
@@ -61,7 +56,6 @@ rows:
         env_kwargs: {level: 1}
         episodes: 200
         max_turns: 1
-    agent_kwargs: {choose: false, temperature: 0.0, max_new_tokens: 20}
     train: {<<: *short, steps: 12}
   - {<<: [*priorzero, *math], train: {<<: *short, steps: 3}}
   - <<:
@@ -74,7 +68,6 @@ rows:
         env_kwargs: {admissible_mode: short}
         episodes: 16
         max_turns: 12
-    agent_kwargs: &whole {choose: whole, temperature: 0.0, max_new_tokens: 16}
     train: {<<: *short, steps: 3, groups_per_step: 2}
   - <<: [*priorzero, *science]
     train: &few {<<: *short, steps: 2, episodes_per_step: 12, slots: 12}
@@ -89,7 +82,6 @@ rows:
         environments: [pz/ALFWorld-v0]
         episodes: 40
         max_turns: 30
-    agent_kwargs: *whole
     train: {<<: *short, steps: 3, groups_per_step: 3}
   - {<<: [*priorzero, *alfworld], train: *few}
   - {<<: [*unizero, *priorzero, *alfworld], train: *few}
@@ -98,12 +90,10 @@ rows:
       - &zork
         column_label: Zork I
         optional: true
-        models: [mini]
+        models: [mini-prior]
         environments: [pz/Zork1-v0]
         env_kwargs: {admissible_mode: fast, fixed_seed: true, release: 119}
         episodes: 1
-        max_turns: 30
-    agent_kwargs: {choose: true, max_new_tokens: 32}
-    train: {<<: *short, steps: 1, groups_per_step: 1, group_size: 4}
-  - <<: [{algorithms: [unizero, priorzero, random], models: [mini-prior]}, *priorzero, *zork]
-    train: {<<: *short, steps: 2, turns_per_step: 300, exploring: {grow_to: 400}}
+    train: {<<: *short, steps: 1, groups_per_step: 1}
+  - <<: [{algorithms: [unizero, priorzero, random]}, *priorzero, *zork]
+    train: {<<: *short, steps: 2, turns_per_step: 300}

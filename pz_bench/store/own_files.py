@@ -1,7 +1,5 @@
 """Cells that play a user's own file: which rows they score, and if training has seen those rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING

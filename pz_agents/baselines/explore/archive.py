@@ -1,7 +1,5 @@
 """``Archive``: takes the explorer's steps, and keeps the states that are worth returning to."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections import Counter, deque

@@ -6,8 +6,6 @@ discover nothing, small tree searches and the listed commands that were never gi
 known beforehand, and no setting is of one game.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import json

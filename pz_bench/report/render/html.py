@@ -3,8 +3,6 @@
 A page makes no request, follows the system's colours and fits a phone. Every text is escaped.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping
 from pathlib import Path
