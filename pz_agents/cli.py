@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pz_agents._exit import skip_collection_at_exit
 from pz_agents.commands.algorithms import check, init_app
 from pz_agents.commands.shared import (
     DATA_HELP,
@@ -33,6 +32,7 @@ from pz_agents.commands.shared import (
     say,
 )
 from pz_agents.commands.waiting import show_wait
+from pz_agents.cpu.quick_exit import skip_collection_at_exit
 from pz_agents.evaluation.cli import evaluate
 from pz_agents.pretraining.cli import pretrain, teach_prior
 

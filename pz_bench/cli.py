@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pz_agents._exit import skip_collection_at_exit
 from pz_agents.commands.shared import ConcurrencyOption
 from pz_agents.commands.waiting import show_wait
+from pz_agents.cpu.quick_exit import skip_collection_at_exit
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
 from pz_bench.commands.options import examples

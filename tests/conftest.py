@@ -59,7 +59,7 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.enable()
-    from pz_agents._exit import skip_collection_at_exit
+    from pz_agents.cpu.quick_exit import skip_collection_at_exit
 
     skip_collection_at_exit()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Protocol
 
-from pz_agents._exit import skip_collection_at_exit
+from pz_agents.cpu.quick_exit import skip_collection_at_exit
 from pz_agents.runtime._logs import begin_log, name_log, record_error
 from pz_envs.imports import pause_gc
 

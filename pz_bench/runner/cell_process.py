@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents._exit import skip_collection_at_exit
+from pz_agents.cpu.quick_exit import skip_collection_at_exit
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter

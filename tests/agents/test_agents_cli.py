@@ -493,6 +493,6 @@ def test_a_search_run_names_itself_takes_own_metrics_and_gives_its_episodes(
 def test_a_quick_exit_lists_no_leaks_of_triton():
     if not importlib.util.find_spec("triton"):
         pytest.skip("torch's CPU build has no triton")
-    code = "import triton, pz_agents._exit as p; p.skip_collection_at_exit(); exit('said')"
+    code = "import triton, pz_agents.cpu.quick_exit as p; p.skip_collection_at_exit(); exit('said')"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env={})
     assert done.stderr == "said\n"

@@ -17,7 +17,7 @@ ONLY_IN = {
     "vllm": "pz_agents/models/vllm/",
 }
 LAYERS = (
-    "runtime config cpu errors interrupt methods types _event_loop _exit _interleave _user_code",
+    "runtime config cpu errors interrupt methods types _event_loop _interleave _user_code",
     "sdk prompting rollout models serving protocols migrate",
     "algorithms data policy_records",
     "training settings learner cluster",
@@ -215,7 +215,7 @@ PROCESS_WIDE = {
     r"addaudithook": "pz_agents/sdk/dry_run.py pz_bench/cell/contents.py pz_envs/_audit_hook.py",
     r"meta_path|path_hooks|__import__ ?=": "pz_envs/user_modules.py",
     r"\bgc\.(disable|enable|freeze|unfreeze|set_)|from gc ": """
-        pz_agents/_exit.py pz_agents/runtime/_interface.py pz_agents/sdk/_fork_server.py
+        pz_agents/cpu/quick_exit.py pz_agents/runtime/_interface.py pz_agents/sdk/_fork_server.py
         pz_agents/sdk/dry_run.py pz_bench/cli.py pz_bench/runner/cell_process.py pz_envs/cli.py
         pz_envs/imports.py pz_envs/process_child.py
     """,
