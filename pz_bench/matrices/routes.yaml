@@ -1,4 +1,4 @@
-# RL with `return_to_states` in five adventures, in about 80 CPU-minutes. It needs jericho, and:
+# RL with `return_to_states` in three adventures, in about an hour of CPU time. It needs jericho, and:
 #   pz-envs data get zork_mit jericho
 name: routes
 title: RL in text adventures
@@ -6,8 +6,8 @@ question: Do GRPO, OPMD, RAFT and R3L learn a route through a text adventure?
 answer: >-
   Yes. In Zork I, GRPO scores {grpo points @ Zork I (Zork1 r119)} points, and OPMD, RAFT and R3L {opmd
   | raft | r3l points @ Zork I (Zork1 r119)}. Plain GRPO has {plain grpo points @ Zork I (Zork1
-  r119)} after as many turns. With the same settings, GRPO clearly beats random play in three of
-  four other games. In Ludicorp its seeds are too far apart.
+  r119)}. With the same settings, GRPO scores {? grpo points @ Library} in Library, and {? grpo points @
+  Ludicorp} in Ludicorp.
 display_names: {Zork I (Zork1 r119): Zork I, zeroshot: initial model}
 tables:
   - title: Zork I
@@ -19,39 +19,30 @@ tables:
       and the replay of the best episode teaches it. "plain grpo" has neither, and does not stop.
       Evaluation begins at the game's start, without the archive.
       Turns of training include those that return to a state or shorten a route.
-  - title: Four adventures that nothing was tuned on
-    columns: [Deephome, Library, Ludicorp, Reverb]
+  - title: Two adventures that nothing was tuned on
+    columns: [Library, Ludicorp]
     training: true
     note: The initial model, mini-prior, was taught on 30 other games.
-seeds: [11, 12, 13] # the settings were tuned with seeds below 10
+seeds: [81, 82, 83]
 controls: [plain grpo]
 defaults:
-  episodes: 8
-  max_turns: 100
-  env_kwargs: {admissible_mode: fast, fixed_seed: true, isolated: false}
+  episodes: 4
+  env_kwargs: {admissible_mode: fast, fixed_seed: true}
+  train: {verdict_episodes: 0} # the table scores the run
 rows:
   - &zork
     label: "{algorithm}"
     column_label: Zork I
-    algorithms: [grpo, opmd, raft, r3l]
+    algorithms: [grpo, opmd, raft, r3l, zeroshot, random]
     models: [mini-prior]
     environments: [pz/Zork1-v0]
     env_kwargs: {release: 119}
-    train: &recommended {preset: recommended, verdict_episodes: 0}
-  # The same settings from the game's start. Its episodes are long, so fewer give as many turns.
+  - label: "{algorithm}"
+    algorithms: [grpo, zeroshot, random]
+    models: [mini-prior]
+    environments: [pz/Library-v0, pz/Ludicorp-v0]
+  # The control begins each episode at the game's start. Its episodes are longer, so it gets fewer.
   - <<: *zork
     label: plain grpo
     algorithms: [grpo]
-    agent_kwargs: {temperature: 0.1}
-    train: {<<: *recommended, return_to_states: false, steps: 45, groups_per_step: 2, group_size: 4,
-            template: recent, choose: true, max_new_tokens: 32, learning_rate: 1.0e-3,
-            schedule: constant, warmup_updates: 2, policy_update_steps: 4, eval_temperature: 0.1,
-            options: {scale: batch, entropy_coef: 0.05}}
-  - &untuned
-    label: "{algorithm}"
-    algorithms: [grpo]
-    models: [mini-prior]
-    environments: [pz/Deephome-v0, pz/Library-v0, pz/Ludicorp-v0, pz/Reverb-v0]
-    train: *recommended
-  - {<<: [&untrained {algorithms: [zeroshot, random], plays_like: grpo}, *zork]}
-  - {<<: [*untrained, *untuned]}
+    train: {return_to_states: false, steps: 45, groups_per_step: 2, group_size: 4}
