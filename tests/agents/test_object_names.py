@@ -352,9 +352,7 @@ def test_the_second_name_of_a_script_owns_no_variable(notebook, tmp_path, monkey
     assert elsewhere(f"print(load_object({name_of(main.locked, tmp_path)!r})())") == "False"
 
 
-def test_a_run_takes_the_object_that_its_script_makes_in_a_new_python(
-    notebook, tmp_path, monkeypatch
-):
+def test_new_python_replaces_stored_object(notebook, tmp_path, monkeypatch):
     def store(size):
         return {"env": name_of(notebook(f"def game():\n    return {size}").game, tmp_path)}
 

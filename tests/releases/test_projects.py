@@ -82,7 +82,7 @@ def test_a_recipes_id_still_gives_the_same_weights(tmp_path, monkeypatch):
     torch.testing.assert_close(*weights, rtol=0, atol=1e-3)
 
 
-def test_the_same_script_keeps_the_cells_that_an_earlier_python_measured(tmp_path):
+def test_new_python_keeps_old_cells(tmp_path):
     def read_episodes():
         return {path: path.read_bytes() for path in Path("live").glob("*/episodes.jsonl")}
 
