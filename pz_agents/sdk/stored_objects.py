@@ -31,6 +31,7 @@ from pz_agents.sdk.live_modules import (
     source_place,
 )
 from pz_agents.sdk.pickling import Fingerprint, Pickler
+from pz_agents.sdk.recompiling import Recompiler
 from pz_agents.sdk.sources import file_names, find_file_names, source_files, source_hash
 from pz_envs._file_journal import pause_journal
 from pz_envs.errors import ConfigError
@@ -167,7 +168,7 @@ def restore(namespace: dict[str, Any]) -> Any:
     """Return the object beside the ``.py`` file whose variables are ``namespace``.
 
     Raises:
-        ConfigError: another version of Python stored it.
+        ConfigError: another version of Python stored it, and its source is gone or has changed.
     """
     path = Path(namespace["__file__"])
     if str(path.parent) in sys.path:  # the file has the name of a user's module
@@ -206,11 +207,6 @@ def _unpickle(data: bytes, path: Path, *, applies_changes: bool) -> tuple[Any, l
     """Return the object, and the classes and functions that came with it."""
     stream = io.BytesIO(data)
     python, home, modules = pickle.load(stream)
-    if python != _PYTHON:
-        raise ConfigError(
-            f"Python {python} stored {path}, and this is Python {_PYTHON}. Run the script or "
-            "notebook again"
-        )
     # After a move, the project is around the stored object, or it is the working folder.
     homes = (home, *path.parents[2:4], Path.cwd())
     now = next((new for new in homes if new.is_dir() and _has_modules(modules, home, new)), home)
@@ -218,6 +214,13 @@ def _unpickle(data: bytes, path: Path, *, applies_changes: bool) -> tuple[Any, l
     roots = dict.fromkeys((now, *(root for root, _ in modules.values())))
     sys.path += [str(root) for root in roots if str(root) not in sys.path]
     unpickler = _Unpickler(stream, modules)
+    if python != _PYTHON:
+
+        def find_script(script: Path) -> Path:
+            return next(filter(Path.is_file, (_moved(script, home, new) for new in homes)), script)
+
+        origin = f"Python {python} stored {path}, this is Python {_PYTHON}"
+        unpickler.recompiler = Recompiler(origin, find_script, unpickler.import_module)
     while (change := unpickler.load()) is not None:
         module, owner, name, value = change
         for part in filter(None, owner.split(".")):
@@ -242,6 +245,7 @@ class _Unpickler(pickle.Unpickler):
     def __init__(self, file: io.BytesIO, modules: dict[str, tuple[Path, str]]) -> None:
         super().__init__(file)
         self._modules = modules
+        self.recompiler: Recompiler | None = None
 
     def persistent_load(self, pid: tuple[ModuleType, str]) -> Any:
         return getattr(*pid)
@@ -250,11 +254,15 @@ class _Unpickler(pickle.Unpickler):
         if module == "__main__":
             raise pickle.UnpicklingError(f"`{name}` can only be pickled by its name")
         if module in self._modules:
-            module = self._import(module).__name__
+            module = self.import_module(module).__name__
         found = super().find_class(upgrade_module_name(module), name)
-        return self._import if module.startswith("cloudpickle") and name == "subimport" else found
+        if not module.startswith("cloudpickle"):
+            return found
+        if name == "subimport":
+            return self.import_module
+        return self.recompiler.replace_maker(name, found) if self.recompiler else found
 
-    def _import(self, name: str) -> ModuleType:
+    def import_module(self, name: str) -> ModuleType:
         if name in self._modules:
             return import_beside(*self._modules[name])
         return importlib.import_module(upgrade_module_name(name))

@@ -22,7 +22,6 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_bench.cli import main as bench
 from pz_envs.catalog import load_object
-from pz_envs.errors import PzError
 
 
 @pytest.fixture(params=list_formats("project"), autouse=True)
@@ -82,14 +81,19 @@ def test_a_recipes_id_still_gives_the_same_weights(tmp_path, monkeypatch):
     torch.testing.assert_close(*weights, rtol=0, atol=1e-3)
 
 
+def test_live_objects_load_in_a_new_python():
+    actions = {}
+    for path in Path("live/code").glob("*/exp.py"):
+        name = path.read_text().splitlines()[-1].partition(" ")[0]
+        actions[name] = load_object(f"{path.resolve()}:{name}")("", {})
+    assert actions == {"up": "+", "down": "-"}
+
+
 def test_new_python_keeps_old_cells(tmp_path):
     def read_episodes():
         return {path: path.read_bytes() for path in Path("live").glob("*/episodes.jsonl")}
 
     before = read_episodes()
-    loader = next(Path("live/code").glob("*/exp.py")).resolve()
-    with pytest.raises(PzError, match="Run the script or notebook again"):
-        load_object(f"{loader}:up")
     runpy.run_path(str(tmp_path / "exp.py"), run_name="__main__")
     assert len(before) == 2
     assert before.items() < read_episodes().items()
