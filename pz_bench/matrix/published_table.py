@@ -7,7 +7,10 @@ changed since. A published cell is never measured, replaced or relabelled.
 import contextlib
 import filecmp
 import fnmatch
+import itertools
+import logging
 import os
+import shlex
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -36,6 +39,8 @@ from pz_envs.catalog import find
 from pz_envs.errors import ConfigError, DataError, PzError, did_you_mean
 
 _TASK_KEYS = CellSettings.model_fields.keys() - {"agent_kwargs", "train", "sft"}
+
+_logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,12 +114,31 @@ def open_table(table: str, runs: Path, *, replaces: bool) -> store.Suite:
             f"{conflicts[0]}. Name another folder: --runs FOLDER"
         )
     if replaces and earlier:
-        ids = {cell.id for cell in suite.cells}
-        with hold_suite(runs, suite.name):
-            listed = store.read_suite(runs, suite.name).cells
-            added = (cell for cell in listed if cell.added and cell.id not in ids)
-            store.write_suite(runs, replace(suite, cells=(*suite.cells, *added)))
+        _replace_suite(runs, earlier, suite)
     return suite
+
+
+def _replace_suite(runs: Path, earlier: store.Suite, suite: store.Suite) -> None:
+    """List the published cells, and the added ones that have played their tasks and seeds.
+
+    If a release has changed these, the ``earlier`` table stays whole under another name.
+    """
+    ids = {cell.id for cell in suite.cells}
+    episodes = {(tasks_of(cell.spec), cell.spec.seed) for cell in suite.cells}
+    with hold_suite(runs, suite.name):
+        listed = store.read_suite(runs, suite.name).cells
+        added = [cell for cell in listed if cell.added and cell.id not in ids]
+        fitting = [cell for cell in added if (tasks_of(cell.spec), cell.spec.seed) in episodes]
+        if fitting != added:
+            names = (f"{suite.name}-{number}" for number in itertools.count(1))
+            name = next(name for name in names if name not in store.suite_names(runs))
+            store.write_suite(runs, replace(earlier, name=name))
+            command = shlex.join(["pz-bench", "report", "--suite", name, "--runs", str(runs)])
+            _logger.warning(
+                "the table %s has new tasks or seeds, so add your rows again. It stays as it was "
+                "in: %s", suite.name, command,
+            )  # fmt: skip
+        store.write_suite(runs, replace(suite, cells=(*suite.cells, *fitting)))
 
 
 def _create_store(archive: Path, runs: Path) -> bool:

@@ -77,6 +77,20 @@ def test_suite_is_written_under_its_lock(archive, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+def test_rows_with_earlier_seeds_keep_their_table(add):
+    add("./mine.py")
+    earlier = store.read_suite(RUNS, "small")
+    Path("small.yaml").write_text(MATRIX + "seeds: [7]\n")
+    assert main(["run", "--matrix", "small.yaml", "--runs", "next"]) == 0
+    assert main(["pack", "next.tar.xz", "--runs", "next"]) == 0
+    for _ in range(2):
+        suite = open_table("next.tar.xz", RUNS, replaces=True)
+    assert store.read_suite(RUNS, "small") == suite
+    assert store.suite_names(RUNS) == ("small", "small-1")
+    assert store.read_suite(RUNS, "small-1") == replace(earlier, name="small-1")
+
+
+@pytest.mark.slow
 def test_new_store_equals_a_merged_one(tmp_path):
     new, merged = tmp_path / "runs/new", tmp_path / "merged"
     merged.mkdir()

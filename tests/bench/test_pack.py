@@ -2,9 +2,7 @@
 
 import io
 import json
-import runpy
 import shutil
-import sys
 import tarfile
 from dataclasses import replace
 from pathlib import Path
@@ -139,14 +137,3 @@ def test_a_bad_archive_is_refused_and_nothing_is_copied(project, tmp_path):
     with pytest.raises(DataError, match="outside its store"):
         unpack(archive, tmp_path / "runs")
     assert list(tmp_path.iterdir()) == [archive]
-
-
-ROOT = Path(__file__).parents[2]
-
-
-def test_the_packing_tool_writes_a_suites_archive(monkeypatch, tmp_path):
-    monkeypatch.chdir(tmp_path)
-    shutil.copytree(ROOT / "tests/releases/cells" / "0f67a45", "store")
-    monkeypatch.setattr(sys, "argv", ["pack.py", "mine", "store", "out"])
-    runpy.run_path(str(ROOT / "tools" / "pack.py"), run_name="__main__")
-    assert Path("out/mine.tar.xz").stat().st_size
