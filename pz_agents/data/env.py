@@ -4,6 +4,7 @@
 ``DataEnv`` plays the mixture of a training run, in that run's order. Both ask in the same words.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -25,6 +26,8 @@ from pz_envs.textenv import Info, Outcome, ReplyFormat, TextEnv, task_index
 
 INSTRUCTION = "Answer the question."
 """What the model is told where a row has no system text of its own."""
+
+_LETTER_AND_TEXT = re.compile(r"\(?([A-Z])[).:] (.+)")
 
 
 class _QuestionEnv(TextEnv):
@@ -76,9 +79,16 @@ class _QuestionEnv(TextEnv):
         verdicts = [grade_answer(gold, command, self._question) for gold in self._answers]
         if {verdict.how for verdict in verdicts} == {"unclear"}:
             return Outcome(UNCLEAR, 0.0, terminated=True, valid=False)
-        is_wrong_option = " ".join(command.split()) in self._wrong
-        right = any(verdict.right for verdict in verdicts) and not is_wrong_option
+        right = any(verdict.right for verdict in verdicts) and not self._names_wrong_option(command)
         return Outcome("", float(right), float(right), terminated=True, success=right)
+
+    def _names_wrong_option(self, command: str) -> bool:
+        """Return whether a reply gives a wrong option, also as text behind the right letter."""
+        said = " ".join(command.split())
+        lettered = _LETTER_AND_TEXT.fullmatch(said)
+        if lettered and f"{lettered[1]}. {lettered[2]}" not in self._answers:
+            return said in self._wrong or lettered[2] in self._wrong
+        return said in self._wrong
 
     def _unreadable(self, last: Outcome, complaint: str) -> Outcome:
         return Outcome(complaint, 0.0, terminated=True, valid=False)

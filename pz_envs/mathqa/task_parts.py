@@ -21,7 +21,8 @@ PASSAGE_COLUMNS = (
 
 _NEVER_SHOWN = re.compile(
     r"answer|solution|rationale|explanation|reasoning|thought|rejected|chosen|source|url|"
-    r"categor|subject|topic|revis|valid|writer|(?:^|_)(?:id|type|cot|info|meta|metadata)$"
+    r"categor|subject|topic|revis|valid|writer|(?:^|_)(?:id|type|cot|info|meta|metadata)$|"
+    r"^other$|_n?ev_\d$"  # AGIEval's sources and solutions; the comments of GPQA's validators
 )
 _LONG_TEXT = re.compile(r"(?:\S+\s+){3}\S|[\u0e00-\u0e7f\u3040-\u9fff]{8}")
 

@@ -101,6 +101,20 @@ def test_only_the_right_option_wins(tmp_path, name, error, wins):
     assert count_wins(path, lambda n, question: letter_of((n + error) % 4, question)) == wins
 
 
+@pytest.mark.parametrize(("error", "wins"), [(0, COUNT), (1, 0)])
+@pytest.mark.parametrize("form", ["{}. {}", "({}) {}"])
+def test_right_letter_needs_its_own_text(tmp_path, form, error, wins):
+    path = write(tmp_path / "mmlu.csv", WITH_OPTIONS["mmlu.csv"])
+    assert count_wins(path, lambda n, _: form.format("ABCD"[index(n)], (n + error) % 4)) == wins
+
+
+def test_published_comments_get_no_warning(tmp_path, caplog):
+    comments = dict.fromkeys(("Feedback_EV_1", "Feedback_NEV_3", "other"), "It took me an hour.")
+    path = write(tmp_path / "gpqa.jsonl", lambda n: sciq(n) | comments)
+    assert count_wins(path, lambda n, _: n % 4) == COUNT
+    assert caplog.text == ""
+
+
 def test_option_that_a_spreadsheet_has_damaged_is_asked_as_published(tmp_path):
     path = write(tmp_path / "mmlu.csv", lambda n: [ask(n), "a few", "some", "all", "#NAME?", "D"])
     assert count_wins(path, lambda _, question: letter_of(r"#NAME\?", question)) == COUNT
