@@ -1,5 +1,6 @@
 """User configuration: frozen pydantic models that refuse unknown keys by naming the nearest one."""
 
+import contextlib
 import difflib
 import functools
 import tomllib
@@ -14,6 +15,7 @@ from pz_agents.config.files import MAX_DEPTH, shorten
 from pz_envs.errors import ConfigError
 
 _MAX_PROBLEMS_SHOWN = 10
+_SCALARS = (int, float, bool)
 
 
 class Settings(pydantic.BaseModel):
@@ -220,6 +222,19 @@ def nest_model(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dic
     return merge_settings(values, {"language": {"model": values.pop("model")}})
 
 
+def unquote_numbers(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``values`` with numbers and switches that are given as text converted, for rules."""
+    read = dict(values)
+    for name in values.keys() & kind.model_fields.keys():
+        value, annotation = values[name], kind.model_fields[name].annotation
+        if isinstance(value, Mapping) and (inner := _model_in(annotation)):
+            read[name] = unquote_numbers(inner, value)
+        elif isinstance(value, str) and any(t in _SCALARS for t in _union_members(annotation)):
+            with contextlib.suppress(pydantic.ValidationError):  # validation names the setting
+                read[name] = pydantic.TypeAdapter(annotation).validate_python(value)
+    return read
+
+
 def _explain(
     kind: type[Settings], problem: Any, values: Mapping[str, Any], *, lists_keys: bool
 ) -> str:
@@ -245,6 +260,8 @@ def _explain(
         hint = ". YAML reads yes, no, on, off, true and false as switches; put text in quotes"
     elif problem["type"] == "string_type" and isinstance(value, int | float):
         hint = ". Put it in quotes to make it text"
+    elif isinstance(value, Mapping) and (tops := sorted(value.keys() & kind.model_fields.keys())):
+        hint = f". Here `{tops[0]}` is a setting at the top level" if problem["loc"] else ""
     return f"`{path}`: {said} (got {shorten(repr(value), 200)}){hint}"
 
 

@@ -2,12 +2,15 @@
 
 import json
 import random
+import re
 from collections import Counter
 from pathlib import Path
 
 import pytest
 
-from pz_agents.config import merge_settings, set_nested
+import pz_agents.settings
+from pz_agents.algorithms import TRAINERS, load_trainer
+from pz_agents.config import has_place, merge_settings, set_nested
 from pz_agents.config.origins import flatten_settings
 from pz_agents.settings import resolve
 from pz_bench.cell import training_settings
@@ -147,3 +150,31 @@ def test_gpus_leave_the_games_rules_alone(env):
 def test_scienceworld_is_resolved_without_its_engine(env, way, monkeypatch):
     monkeypatch.delattr("pz_envs.scienceworld.env.Simulator")
     assert resolve({"env": f"pz/ScienceWorld{env}-v0", "model": "tiny"}).choose == way
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "values"),
+    [
+        ("grpo", {"max_turns": 60, "lora_rank": 0, "group_size": 4}),
+        ("planner", {"steps": 20, "warm_start": {"steps": 3}}),
+    ],
+)
+def test_quoted_number_is_resolved_as_the_number(algorithm, values):
+    given = {"algorithm": algorithm, "env": LINE, "model": "tiny"}
+    quoted = json.loads(json.dumps(values), parse_int=str)
+    assert resolve(given | quoted) == resolve(given | values)
+
+
+def test_section_of_another_variant_names_the_setting():
+    with pytest.raises(ConfigError, match="Here `simulations` is a setting at the top level"):
+        resolve({"algorithm": "priorzero", "env": LINE, "search": {"simulations": 4}})
+
+
+def test_rules_read_only_settings_that_exist():
+    """A misspelt one would be None, like a setting of another method."""
+    files = Path(pz_agents.settings.__file__).parent.rglob("*.py")
+    source = "".join(file.read_text("utf-8") for file in files)
+    read = set(re.findall(r'run(?:\[|\.peek\()"([\w.]+)"', source))
+    kinds = [load_trainer(name).Settings for name in ("grpo", *TRAINERS)]
+    assert "max_turns" in read
+    assert [name for name in read if not any(has_place(kind, name) for kind in kinds)] == []
