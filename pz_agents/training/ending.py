@@ -43,9 +43,11 @@ def has_open_length(settings: Any) -> bool:
 
 def advise_training_on(settings: Any, ending: Ending, run: str) -> tuple[str, ...]:
     """Return the words of the command that trains on the run in the folder ``run``."""
-    resume = "pz-agents", "train", "--out", run
+    resume: tuple[str, ...] = "pz-agents", "train", "--out", run
     if ending.reason == "minutes":
         return *resume, "--minutes", f"{max(2 * ending.minutes, 1):.3g}"
+    if settings.minutes:  # the stored budget would end it again
+        resume += "--minutes", f"{2 * settings.minutes:.3g}"
     if ending.is_warm_start_cut:
         # A resumed run keeps its warm start frozen. Another seed gives the new run other tasks.
         warm_steps = settings.warm_start.steps

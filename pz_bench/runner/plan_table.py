@@ -246,9 +246,9 @@ def _describe_range(cells: Sequence[Line]) -> list[str]:
     high = sum_spending(bill.high for bill, _ in priced)
     more = sum(price.usd(bill.further) for bill, price in priced)
     return [
-        f"the range is from scripted episodes: an early end after {count(shortest, 'turn')}, or "
+        f"the range is from scripted episodes: {count(shortest, 'turn')} with bare replies, up to "
         f"{count(longest, 'turn')} with replies of {high.sampled_tokens / high.requests:,.0f} "
-        "tokens",
+        "tokens. A model that ends sooner costs less",
         f"your model's reasoning is not measured: {FURTHER_TOKENS} more tokens in each reply add "
         f"up to {_dollars_text(more)}",
     ]

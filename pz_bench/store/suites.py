@@ -91,6 +91,10 @@ class Suite:
     display_names: tuple[tuple[str, str], ...] = ()
 
 
+_PAGE = ("title", "question", "answer", "tables", "published", "controls", "claims")
+"""What a command that adds cells by hand may change of a suite's page."""
+
+
 def suite_names(runs: Path) -> tuple[str, ...]:
     """Return the names of the store's suites."""
     return tuple(sorted(path.stem for path in (runs / "suites").glob("*.json")))
@@ -159,7 +163,11 @@ def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
     )
     kept = [cell for cell in others if joins or cell.added]
     cells = (*kept, *new.cells) if joins else (*new.cells, *kept)
-    return replace(old if by_hand else new, title=new.title or old.title, cells=cells)
+    if not by_hand:
+        return replace(new, title=new.title or old.title, cells=cells)
+    page = {key: getattr(new, key) or getattr(old, key) for key in _PAGE}
+    names = tuple(sorted(dict((*old.display_names, *new.display_names)).items()))
+    return replace(old, cells=cells, display_names=names, **page)
 
 
 def load_suite(runs: Path, name: str) -> list[CellResult]:

@@ -177,7 +177,7 @@ def _more(count: int) -> list[Text]:
 def _failures(group: Group, full: bool) -> list[RenderableType]:
     endings = failures.count_endings(group.counted)
     total = failures.describe_results(group.counted).capitalize()
-    by_ending = ", ".join(f"{ending}: {count}" for ending, count in endings)
+    by_ending = "; ".join(f"{count} × {ending}" for ending, count in endings)
     tasks = {t: n for t, n in failures.count_tasks(group.counted).items() if n.won < n.played}
     # The list above says as much, where each task was played once.
     is_repeated = any(tally.played > 1 for tally in tasks.values())

@@ -229,6 +229,15 @@ def test_cells_added_by_hand_join_a_suite_and_survive_its_matrix(tmp_path):
     assert store.merge_suite(both, smaller).cells == (suite_cell(0), mine)
 
 
+def test_cells_added_by_hand_bring_their_page_settings():
+    cells = (suite_cell(0, added=True),)
+    old = Suite("s", "S", cells, question="Why?", display_names=(("a", "A"), ("b", "B")))
+    merged = store.merge_suite(
+        old, Suite("s", "", cells, answer="So.", display_names=(("b", "C"),))
+    )
+    assert merged == replace(old, answer="So.", display_names=(("a", "A"), ("b", "C")))
+
+
 def test_a_newer_cell_of_the_same_slot_replaces_the_older(tmp_path):
     older = suite_cell(0, added=True)
     newer = replace(older, id="0" * 16, spec=SPEC.model_copy(update={"episodes": 9}))

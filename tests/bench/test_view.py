@@ -228,7 +228,7 @@ def shown_text(runs, *names, env="Countdown", **options):
 @pytest.mark.parametrize("name", ["Mine", "rank.py:RANK"])
 def test_a_row_is_named_as_for_compare_and_its_failures_are_counted(rows, name):
     text = shown_text(rows, name)
-    assert "Won 3 of 8 episodes (game over, no score: 3, turn limit: 2)." in text
+    assert "Won 3 of 8 episodes (3 × game over, no score; 2 × turn limit)." in text
     counts = re.findall(r"(task-\d) +(\d of 2)", text)
     assert counts == [("task-2", "2 of 2"), ("task-3", "2 of 2"), ("task-1", "1 of 2")]
 

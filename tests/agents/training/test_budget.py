@@ -73,6 +73,11 @@ def clock(monkeypatch):
     return here.passed.append
 
 
+def test_advice_to_train_on_doubles_the_minutes_with_the_steps():
+    words = advise_training_on(settings_for("grpo", minutes=1.5), Ending(3), "run")
+    assert words[-4:] == ("--minutes", "3", "--steps", "6")
+
+
 def test_budget_ends_run_which_trains_on_to_the_same_bytes(tmp_path, clock):
     whole = train(settings_for("grpo"), tmp_path / "whole")
     run, settings = tmp_path / "run", settings_for("grpo", minutes=60)
