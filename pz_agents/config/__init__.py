@@ -15,7 +15,6 @@ from pz_agents.config.files import MAX_DEPTH, shorten
 from pz_envs.errors import ConfigError
 
 _MAX_PROBLEMS_SHOWN = 10
-_SCALARS = (int, float, bool)
 
 
 class Settings(pydantic.BaseModel):
@@ -71,6 +70,10 @@ def _read_annotation(kind: type[Settings], name: str) -> tuple[list[Any], bool]:
 def _is_list(annotation: Any) -> bool:
     """Return whether an annotation is a sequence of any length. Stored objects name this."""
     return get_origin(annotation) in (list, Sequence) or get_args(annotation)[1:] == (...,)
+
+
+def _is_scalar(annotation: Any) -> bool:
+    return any(member in (int, float, bool) for member in _union_members(annotation))
 
 
 def _union_members(annotation: Any) -> list[Any]:
@@ -222,14 +225,14 @@ def nest_model(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dic
     return merge_settings(values, {"language": {"model": values.pop("model")}})
 
 
-def unquote_numbers(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return ``values`` with numbers and switches that are given as text converted, for rules."""
+def convert_scalars(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``values`` with ``"12"``, ``12.0`` and ``"no"`` converted as validation will."""
     read = dict(values)
     for name in values.keys() & kind.model_fields.keys():
         value, annotation = values[name], kind.model_fields[name].annotation
         if isinstance(value, Mapping) and (inner := _model_in(annotation)):
-            read[name] = unquote_numbers(inner, value)
-        elif isinstance(value, str) and any(t in _SCALARS for t in _union_members(annotation)):
+            read[name] = convert_scalars(inner, value)
+        elif isinstance(value, str | float) and _is_scalar(annotation):
             with contextlib.suppress(pydantic.ValidationError):  # validation names the setting
                 read[name] = pydantic.TypeAdapter(annotation).validate_python(value)
     return read

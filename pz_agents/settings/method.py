@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import TRAINERS, find_trainer, load_algorithm, name_algorithm
-from pz_agents.config import nest_model, unquote_numbers
+from pz_agents.config import convert_scalars, nest_model
 from pz_agents.config.origins import DERIVED, USER, Origin, Source, merge_sources
 from pz_agents.methods import (
     METHODS,
@@ -73,7 +73,7 @@ def choose_method(
         sources.append(_choose_variant(known))
     sources.append(Source(origin, {"algorithm": given["algorithm"]}))
     kind = find_trainer({**given, **merge_sources(sources).values}).Settings
-    return kind, unquote_numbers(kind, kind._read_given(nest_model(kind, given))), sources
+    return kind, convert_scalars(kind, kind._read_given(nest_model(kind, given))), sources
 
 
 def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:

@@ -159,10 +159,11 @@ def test_scienceworld_is_resolved_without_its_engine(env, way, monkeypatch):
         ("planner", {"steps": 20, "warm_start": {"steps": 3}}),
     ],
 )
-def test_quoted_number_is_resolved_as_the_number(algorithm, values):
+@pytest.mark.parametrize("form", [str, float])
+def test_whole_number_may_be_text_or_float(algorithm, values, form):
     given = {"algorithm": algorithm, "env": LINE, "model": "tiny"}
-    quoted = json.loads(json.dumps(values), parse_int=str)
-    assert resolve(given | quoted) == resolve(given | values)
+    written = json.loads(json.dumps(values), parse_int=form)
+    assert resolve(given | written) == resolve(given | values)
 
 
 def test_section_of_another_variant_names_the_setting():
