@@ -34,27 +34,33 @@ def read_pair(name: str, value: int | Sequence[int]) -> tuple[int, int]:
 
 
 def read_texts(kwargs: Mapping[str, Any], parameters: Mapping[str, Parameter]) -> dict[str, Any]:
-    """Return ``kwargs`` with ``"6"`` as 6 where the annotation, else the default, is a number."""
+    """Return ``kwargs`` with ``"6"`` as 6 where the annotation, else the default, is a number.
+
+    So is ``6.0``, where the annotation allows no float.
+    """
     return {
         name: _read(value, parameters[name])
-        if isinstance(value, str) and name in parameters
+        if isinstance(value, str | float) and name in parameters
         else value
         for name, value in kwargs.items()
     }
 
 
-def _read(text: str, parameter: Parameter) -> Any:
+def _read(value: str | float, parameter: Parameter) -> Any:
     is_annotated = parameter.annotation is not Parameter.empty
     kinds = set(re.findall(r"\w+", str(parameter.annotation)))
+    if isinstance(value, float):
+        is_whole = value.is_integer() and "int" in kinds and not kinds & {"float", "Any"}
+        return int(value) if is_whole else value
     if not is_annotated:
         kinds = {type(parameter.default).__name__}
     if kinds & {"str", "Literal", "Path", "Any"}:
-        return text
-    if "bool" in kinds and text.lower() in _FLAGS:
-        return _FLAGS[text.lower()]
+        return value
+    if "bool" in kinds and value.lower() in _FLAGS:
+        return _FLAGS[value.lower()]
     for kind in (int, float):
         # A default of 1 may stand for a float.
         if kind.__name__ in kinds or (not is_annotated and "int" in kinds):
             with contextlib.suppress(ValueError):
-                return kind(text)
-    return text
+                return kind(value)
+    return value

@@ -132,3 +132,12 @@ def test_with_the_real_stories_the_games_are_playable() -> None:
     playable = [row.id for row in pz_envs.rows() if pz_envs.missing(row) is None]
     assert len(playable) >= 41
     assert {"pz/Zork1-v0", "pz/Detective-v0", "pz/Pentari-v0"} <= set(playable)
+
+
+@pytest.mark.parametrize("numbers", ["3", 3.0])
+def test_whole_number_may_be_text_or_float(numbers):
+    with (
+        catalog.make_env("pz/Countdown-v0", numbers=numbers) as env,
+        catalog.make_env("pz/Countdown-v0", numbers=3) as plain,
+    ):
+        assert env.reset(seed=0)[0] == plain.reset(seed=0)[0]
