@@ -190,7 +190,7 @@ def score(
         command=portable(commands[0]) if commands else None,
         metric=row.metric,
         planned=max(cell.spec.episodes for cell in cells),
-        max_turns=max(cell.spec.max_turns for cell in cells),
+        max_turns=max(cell.turn_limit for cell in cells),
     )
     result = _with_spending(result, [cell for cell in cells if cell.spending])
     if trainings := [cell.training_usd for cell in cells if cell.training_usd is not None]:

@@ -146,6 +146,11 @@ class CellResult:
         return tuple(list_outdated(self.spec, self.revisions))
 
     @property
+    def turn_limit(self) -> int:
+        """The turns that its episodes were given; a run's route may have outgrown ``max_turns``."""
+        return self.evaluation.turns if self.evaluation else self.spec.max_turns
+
+    @property
     def title(self) -> str:
         """One line that names the cell; a stand-in for a benchmark has its own name."""
         return self.spec._title_with(self.identity.get("data"))

@@ -8,6 +8,7 @@ import pytest
 from old_cells import store_old_cell
 
 from pz_agents.rollout.evaluate import wilson
+from pz_agents.rollout.evaluation import Evaluation
 from pz_bench import scores, stats
 from pz_bench.cell import CellSpec
 from pz_bench.scores.eligibility import list_reasons
@@ -399,3 +400,11 @@ def test_seeds_are_compared_by_their_resolved_training(steps, is_ranked):
     ]
     reasons = list_reasons(cells, [0, 1], {})
     assert ("the seeds were run with different settings" not in reasons) == is_ranked
+
+
+def test_score_has_the_turn_limit_that_was_played(make_cell):
+    cell = make_cell("random", COUNTDOWN, [1, 0], max_turns=100)
+    grown = replace(cell, evaluation=Evaluation(env=COUNTDOWN, turns=132))
+    row = catalog.find(COUNTDOWN)
+    limits = [scores.score([played], row, COUNTDOWN, [0]).max_turns for played in (cell, grown)]
+    assert limits == [100, 132]

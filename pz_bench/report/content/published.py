@@ -43,7 +43,7 @@ def column_figures(name: str, cells: Sequence[CellResult]) -> list[Published]:
     elif catalog.find(spec.env).family == "jericho" and not arguments.pop("fixed_seed", False):
         return []  # published scores have the game's seed fixed
     tasks = environment_name(spec.model_copy(update={"env_kwargs": arguments}))
-    limits = {cell.spec.max_turns for cell in cells}
+    limits = {cell.turn_limit for cell in cells}
     figures = [
         replace(figure, environment=name)
         for figure in published_figures([tasks])
