@@ -112,7 +112,7 @@ def main() -> int:
     parser.add_argument("mirror", type=Path, help="a download folder with the grid's data")
     parser.add_argument("--borrow", action="store_true", help="use this Python's libraries")
     parser.add_argument("-e", "--env", action="append", default=[], help="only this id")
-    parser.add_argument("--seeds", default="0,1,2")
+    parser.add_argument("--seeds", default="81,82,83")
     arguments = parser.parse_args()
     options = ["--seeds", arguments.seeds, *(word for env in arguments.env for word in ("-e", env))]
     handler = partial(http.server.SimpleHTTPRequestHandler, directory=arguments.mirror)

@@ -53,23 +53,23 @@ summaries:
         ALFWorld's asks the initial model, but prefers commands with the task's words, and avoids repeats.
 
         The initial models have about a million weights. Except in Zork I, they first imitated a scripted player: in the last three games a weak one,
-        to leave room for RL. In Zork I, PriorZero's model was trained on Jericho games, and that of the RL methods was not.
+        to leave room for RL. The model in Zork I was trained on other Jericho games.
 
         - Outside Zork I, most of PriorZero's gain comes from two things that pz adds to the paper's method: heads that estimate advantages, and a penalty on repeated commands. MCTS adds nothing measurable, so the trained agents play without it.
         - Zork I is trained and scored in the same game, so the agents memorise one route. They find it by [returning to saved states](docs/algorithms/language-models.md#one-fixed-game), as in Go-Explore.
-        - Budgets differ. In Countdown and math, PriorZero picks the best of nine replies; the RL methods reply once, but train on 24 times as many episodes. In Zork I they get 9 to 16 times the turns, and in WebShop 2.4 times the episodes.
-        - GRPO, OPMD and RAFT tie overall. No RL method gains in WebShop, and no method clearly beats a hand rule. R3L never retried in math, so it has no rank there, or overall. Its retries do not help in the other games; they do [in a game built for them](docs/algorithms/language-models.md#r3l).
+        - Budgets differ. In Countdown and math, PriorZero picks the best of nine replies; the RL methods reply once, but train on 24 times as many episodes. In Zork I they get 12 to 14 times the turns, and in WebShop 2.4 times the episodes.
+        - PriorZero, GRPO, OPMD and RAFT tie overall. No RL method gains in WebShop, and no method clearly beats a hand rule. R3L's retries do not help in these games; they do [in a game built for them](docs/algorithms/language-models.md#r3l).
       zh: |
         {table}
 
         分数是三个随机种子的均值；`+` 标出 pz 在论文方法之上添加的部分。置信区间见 [`grid` 的页面](leaderboards/grid.md)，在 Zork I 中区间很宽。在前四个游戏中，智能体从列出的命令中选择；UniZero 没有语言模型，只能玩这四个。手写规则是不做学习的简短脚本。ALFWorld 的规则会询问初始模型，但偏好含有任务用词的命令，并避免重复。
 
-        初始模型约有一百万个参数。除 Zork I 外，它们都先模仿过脚本玩家；后三个游戏的脚本玩家较弱，以便给 RL 留出提升空间。在 Zork I 中，PriorZero 的模型在 Jericho 游戏上训练过，RL 方法的模型则没有。
+        初始模型约有一百万个参数。除 Zork I 外，它们都先模仿过脚本玩家；后三个游戏的脚本玩家较弱，以便给 RL 留出提升空间。Zork I 所用的模型在其他 Jericho 游戏上训练过。
 
         - 在 Zork I 之外，PriorZero 的提升主要来自 pz 在论文方法之上添加的两项：估计优势的 heads，以及对重复命令的惩罚。MCTS 没有可测的贡献，所以训练后的智能体不做搜索。
         - Zork I 在同一个游戏中训练和评分，所以智能体记住的是一条路线。它们像 Go-Explore 那样，靠[回到保存的状态](docs/algorithms/language-models.md#one-fixed-game)找到这条路线。
-        - 各方法的预算不同。在 Countdown 和数学题中，PriorZero 从九个回答中挑选最好的；RL 方法只回答一次，但训练局数是它的 24 倍。在 Zork I 中，RL 方法的回合数是它的 9 至 16 倍；在 WebShop 中，训练局数是它的 2.4 倍。
-        - 总体上 GRPO、OPMD 和 RAFT 不分上下。RL 方法在 WebShop 中都没有提升，也没有哪种方法明显胜过手写规则。R3L 在数学题中从未重试，所以该项和总体都没有排名。它的重试在其他游戏中没有帮助，但[在为它设计的游戏中](docs/algorithms/language-models.md#r3l)有效。
+        - 各方法的预算不同。在 Countdown 和数学题中，PriorZero 从九个回答中挑选最好的；RL 方法只回答一次，但训练局数是它的 24 倍。在 Zork I 中，RL 方法的回合数是它的 12 至 14 倍；在 WebShop 中，训练局数是它的 2.4 倍。
+        - 总体上 PriorZero、GRPO、OPMD 和 RAFT 不分上下。RL 方法在 WebShop 中都没有提升，也没有哪种方法明显胜过手写规则。R3L 的重试在这些游戏中没有帮助，但[在为它设计的游戏中](docs/algorithms/language-models.md#r3l)有效。
   - suite: from-rewards
     page: docs/results.md
     text:

@@ -165,13 +165,13 @@ def find_prompting(table: str, model: str | None) -> dict[str, dict[str, Any]]:
     if model is None or find_published_store(table) is None:
         return {}
     selection = read_options(matrix=table, models=[model], seeds="0")
-    rows = tuple(
-        row.model_copy(update={"algorithms": (scores.STARTING_POINT,)})
+    rows = tuple(  # a model plays as it would after GRPO
+        row.model_copy(update={"algorithms": ("grpo", scores.STARTING_POINT)})
         for row in selection.matrix.rows
         if scores.STARTING_POINT in row.algorithms
     )
     prompted = expand(selection.matrix.model_copy(update={"rows": rows})) if rows else []
-    return {spec.env: dict(spec.agent_kwargs) for spec in prompted}
+    return {spec.env: dict(spec.agent_kwargs) for spec in prompted if not spec.is_trained}
 
 
 def _check_namesakes(

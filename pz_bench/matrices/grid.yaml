@@ -1,6 +1,6 @@
-# The seven methods in the six environments, with their controls, in several CPU-hours. The
-# initial models come with pz; `--model M` puts your own in their place. Settings are those of the
-# preset `recommended`, and budgets those of the preset `grid`. This tries every cell briefly:
+# The seven methods in the six environments, with their controls, in about three CPU-hours. The
+# initial models come with pz; `--model M` puts your own in their place. A method's row sets only
+# its game, its model and its budget. This tries every cell briefly:
 #   pz-bench run --matrix grid --set train.steps=1 --set max_turns=4 --seeds 0 -n 2
 # It needs jericho, ScienceWorld with Java, and: pz-envs data get zork_mit alfworld webshop
 name: grid
@@ -22,7 +22,6 @@ display_names:
   ScienceWorld: ScienceWorld, 1 task of 30
   Countdown: Countdown, 3 numbers
   Math: Easy generated math
-  WebShop, own queries (WebShop-1000): WebShop-1000, own queries
 tables:
   - title: Seven methods in six environments
     columns: &six [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
@@ -31,11 +30,11 @@ tables:
     training: true
     column_notes:
       "Zork I*": >-
-        Release 119, fixed seed, 100 turns. Every method learns one route, and stops at training's
-        best score. The searches train for 2,500 turns, with directed exploration and rules of
-        thumb; only priorzero-ppo trains its prior, mini-prior. RL takes about ten times the turns,
-        and starts from mini, which has seen no adventure. Its archive of states finds the route,
-        and the replay of the best episode teaches it.
+        Release 119, fixed seed. Every method learns one route, and stops at training's best score.
+        The searches train for 2,500 turns, with directed exploration and rules of thumb, and their
+        routes may be longer than 100 turns. Of them, only priorzero-ppo trains its prior. RL takes
+        over ten times the turns. Its archive of states finds the route, and the replay of the best
+        episode teaches it.
       ALFWorld: >-
         New games in the rooms of training (valid_seen). Hand rule: the initial model with a bonus
         for the instruction's words, and a penalty on repeats.
@@ -44,9 +43,9 @@ tables:
         chooses the product's options.
       ScienceWorld: The task find-non-living-thing.
       Countdown: >-
-        Numbers up to 20. Replies have up to 256 tokens, and 112 in RL's training. Hand rule: a blind
-        search of 20 tries.
-      Math: Level 1.
+        Numbers up to 20. RL is scored by sampling, with up to 256 tokens. Hand rule: a blind search
+        of 20 tries.
+      Math: Level 1. R3L spends part of its episodes on retries, and few of these win.
     note: >-
       Each heading names its model. The bundled ones have about a million weights and, except in
       Zork I, imitated a teacher in their game; the last three were built to leave room for RL.
@@ -63,12 +62,6 @@ tables:
       of nine replies. "prior + heads" adds the learned heads and the loop penalty, "frozen prior"
       adds MCTS to the same run, and priorzero also teaches its model. In WebShop, Countdown and Math,
       the initial model decodes as GRPO does, so it differs from "prior alone".
-  - title: PriorZero writes the shop's query
-    columns: ["WebShop, own queries"]
-    folded: true
-    note: >-
-      The model above, mini-shop, always sends the template that searches for the whole instruction.
-      The smaller mini-query was pretrained to write the query.
   - title: Further controls
     columns: *six
     rows: [grpo, "grpo, 320 episodes", grpo-shuffled, go-explore, prior alone,
@@ -76,29 +69,24 @@ tables:
     folded: true
     training: true
     note: >-
-      320 episodes are PriorZero's budget; in Math their learning rate is 2e-4 instead of 6e-4.
-      grpo-shuffled learns from shuffled rewards. go-explore has no network.
-seeds: [0, 1, 2]
+      320 episodes are PriorZero's budget; GRPO keeps its default rate, which was tuned for larger
+      batches. grpo-shuffled learns from shuffled rewards. go-explore has no network.
+seeds: [81, 82, 83]
 controls: [prior alone, hand rule, taught model alone, frozen prior, "frozen prior, no tree",
            "grpo, 320 episodes", go-explore]
 defaults:
-  train: {preset: grid, verdict_episodes: 0}
+  train: {verdict_episodes: 0} # the table scores the run
 rows:
   - <<: &zork
       label: "{algorithm}"
       column_label: Zork I
+      models: [mini-prior]
       environments: [pz/Zork1-v0]
       env_kwargs: {admissible_mode: fast, fixed_seed: true, release: 119}
       episodes: 4
-      max_turns: 100
     algorithms: [unizero, priorzero, priorzero-ppo]
-    models: [mini-prior]
-    train: &explore {preset: recommended, preset_gpus: cpu, steps: 5, turns_per_step: 500,
-                     eval_episodes: 0}
-  - <<: *zork
-    algorithms: [grpo, opmd, raft, r3l, grpo-shuffled, zeroshot, random]
-    models: [mini]
-    train: {steps: 54, groups_per_step: 6, schedule: constant} # as `recommended` learns a route
+    train: &explore {steps: 5, turns_per_step: 500}
+  - {<<: *zork, algorithms: [grpo, opmd, raft, r3l, grpo-shuffled, zeroshot, random]}
   - &all
     label: "{algorithm}"
     column_label: ALFWorld
@@ -140,13 +128,6 @@ rows:
     env_kwargs: {level: 1}
     episodes: 300
     max_turns: 1
-  - <<: *shop
-    label: frozen prior
-    column_label: WebShop, own queries
-    algorithms: [priorzero]
-    models: [mini-query]
-    train: {wm_llm_ratio: 1.0, language: {propose: blanks}}
-    players: [&prior {agent_kwargs: {mode: llm}, label: prior alone}]
   - {<<: *all, label: hand rule, algorithms: [hand-rule]}
   - {<<: *shop, label: hand rule, algorithms: [webshop-rule], models: []}
   - {<<: *countdown, label: hand rule, algorithms: [blind-search], models: [],
@@ -168,8 +149,11 @@ rows:
       - &frozen
         label: frozen prior
         algorithms: [priorzero]
-        train: {wm_llm_ratio: 1.0}
-        players: &parts [*prior, {agent_kwargs: {simulations: 1}, label: "frozen prior, no tree"}]
+        # The parts are those of UniZero's world model, also with a model that is new to the game.
+        train: &frozen_prior {wm_llm_ratio: 1.0, world_model: latent}
+        players: &parts
+          - {agent_kwargs: {mode: llm}, label: prior alone}
+          - {agent_kwargs: {simulations: 1}, label: "frozen prior, no tree"}
       - *all
   - <<: [*frozen, *shop]
   - <<: [*frozen, *science]
@@ -184,52 +168,19 @@ rows:
       - *shop
   - <<: [*equal, *countdown]
   - <<: [*equal, *math]
-  - {<<: *zork, algorithms: [go-explore], label: go-explore, train: *explore}
+  - {<<: *zork, algorithms: [go-explore], label: go-explore, models: [], train: *explore}
 # This rule scores commands, which a chat API cannot do.
 exclude: [{algorithm: hand-rule, model: "openai:*"}]
 adjust:
-  # The budgets of the games with long episodes.
-  - {algorithm: &rl "[gor][rpa3]*", env: pz/ALFWorld-v0, train: {steps: 16, groups_per_step: 5, group_size: 4}}
-  - {algorithm: *rl, env: pz/WebShop-v0, row_label: "{algorithm}", train: {steps: 12, groups_per_step: 8}}
-  - {algorithm: *rl, env: "pz/ScienceWorld*", train: {steps: 12, groups_per_step: 4, group_size: 4}}
-  - {algorithm: *rl, env: pz/Zork1-v0, train: {group_size: 4}}
-  # In a fixed game, `recommended` for a CPU freezes priorzero's prior.
+  # In a fixed game, priorzero's prior is frozen.
   - {algorithm: priorzero, env: pz/Zork1-v0, players: *parts}
   # A served prior is frozen everywhere, so the rows priorzero and frozen prior become one.
   - algorithm: priorzero
     model: "openai:*"
     label: priorzero
-    train: {wm_llm_ratio: 1.0}
+    train: *frozen_prior
     players: *parts
-  # The parts are those of UniZero's world model, also with a model that does not know the game.
-  - {algorithm: priorzero, train: {world_model: latent}}
+  # UniZero gets PriorZero's 320 episodes. ScienceWorld's engine is slow.
+  - {algorithm: unizero, env: pz/ALFWorld-v0, train: {steps: 16}}
+  - {algorithm: unizero, env: pz/WebShop-v0, train: {steps: 16}}
   - {algorithm: "*zero*", env: "pz/ScienceWorld*", train: {steps: 12, episodes_per_step: 16}}
-  - {algorithm: *rl, model: mini-countdown, train: {max_new_tokens: 112}}
-  # The preset's rate for this model is for batches of 128 episodes.
-  - {row_label: "grpo, 320*", model: mini-math, train: {learning_rate: 2.0e-4}}
-  # A model decodes alike before and after training.
-  - {algorithm: zeroshot, plays_like: grpo}
-  - {algorithm: hand-rule, plays_like: grpo}
-  - &served {algorithm: zeroshot, model: "openai:*", agent_kwargs: {template: native}}
-  - {<<: *served, model: "vllm:*"}
-  # The bundled models have their own ways. The glob names the rows that do not search.
-  - {model: mini, plays_like: ""}
-  - &whole
-    algorithm: "[gorz]*"
-    model: mini
-    plays_like: ""
-    agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
-  - {<<: *whole, model: mini-science}
-  - <<: *whole
-    env: pz/Zork1-v0
-    agent_kwargs: {choose: true, temperature: 0.1, max_new_tokens: 32}
-  - <<: *whole
-    model: mini-shop
-    agent_kwargs: {choose: true, temperature: 0.4, max_new_tokens: 32}
-  - <<: *whole
-    model: mini-countdown
-    agent_kwargs: {choose: false, temperature: 1.0, max_new_tokens: 256}
-  - <<: *whole
-    model: mini-math
-    agent_kwargs: {choose: false, temperature: 0.0, max_new_tokens: 20}
-  - {algorithm: zeroshot, model: mini, env: pz/Zork1-v0, agent_kwargs: {template: recent}}

@@ -227,7 +227,8 @@ def test_row_inherits_only_what_fits_it():
 @pytest.mark.slow
 def test_added_model_is_prompted_as_in_the_matrix():
     model = "openai:m@http://127.0.0.1:1/v1"
-    assert find_prompting("grid", model)["pz/Math-v0"]["template"] == "native"
+    assert find_prompting("grid", model)["pz/Math-v0"] == {}, "an API model has its defaults"
+    assert find_prompting("grid", "tiny")["pz/Math-v0"]["temperature"] == 0, "as after GRPO"
     assert find_prompting("small", model) == {}
 
 

@@ -59,7 +59,7 @@ def test_controls_play_the_weights_that_their_labels_name():
         return [training_settings(spec).trains_language for spec in row]
 
     assert teaches("taught model alone") == [True] * 5
-    assert teaches("prior alone") == [False] * 7
+    assert teaches("prior alone") == [False] * 6
 
 
 def test_a_served_model_takes_the_rows_that_do_not_train_it():

@@ -38,11 +38,11 @@ def math_rows(model, **change):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("env", [MATH, "pz/NumberLine-v0"])
-def test_grid_rows_fit_the_model_and_play_alike(model, env):
+@pytest.mark.parametrize(("env", "template"), [(MATH, "native"), ("pz/NumberLine-v0", "brief")])
+def test_grid_rows_fit_the_model_and_play_alike(model, env, template):
     cells = math_rows(model, environments=(env,), env_kwargs={})
     first, *others = (agent_kwargs_of(spec) for spec in cells if spec.model)
-    assert first["template"] == "native"
+    assert first["template"] == template
     assert others == [first] * 6
     runs = [training_settings(spec) for spec in cells if spec.model and spec.trains]
     assert {(run.lora_rank, run.learning_rate) for run in runs} == {(0, 1e-5)}
@@ -53,7 +53,9 @@ def test_grid_rows_fit_the_model_and_play_alike(model, env):
 
 
 def test_row_label_adjusts_one_row():
-    cells = [spec for spec in math_rows("mini-math") if spec.algorithm == "grpo"]
+    row = {"algorithms": ["grpo"], "environments": [MATH], "models": ["mini-math"]}
+    adjust = [{"row_label": "sl*", "train": {"learning_rate": 2e-4}}]
+    cells = expand(load_matrix({"rows": [row, row | {"label": "slow"}], "adjust": adjust}))
     assert [training_settings(spec).learning_rate for spec in cells] == [6e-4, 2e-4]
 
 

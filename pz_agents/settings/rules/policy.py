@@ -230,9 +230,8 @@ def _find_template(run: Draft) -> str | None:
     # Rows are imitated bare, and a user's reward may look for the think tags that `chat` asks for.
     has_format = run["reward_function"] or (run["datasets"] and imitates(run["algorithm"]))
     is_native = not has_format and suits_native(run["model"])
-    # A restricted reply has no thought, so a prompt that asks for one only costs tokens. But `grid`
-    # compares the model with itself as a prior, so both need the same template.
-    if run["choose"] and not (is_native and "grid" in run.presets):
+    # A restricted reply has no thought, so a prompt that asks for one only costs tokens.
+    if run["choose"]:
         return "brief"
     if run["reward_function"] and suits_native(run["model"]):
         return "chat"
