@@ -98,7 +98,7 @@ def explain_marks(board: Leaderboard, columns: Sequence[Environment]) -> str:
             f"{HIGHEST.capitalize()}: under other protocols, and mostly read second-hand."
         )
     if any(row.ahead_in for row in _shown_rows(board)):
-        has_expert = any(row.algorithm == "expert" for row in _shown_rows(board))
+        has_expert = any(row.algorithm == "expert" for row in board.rows)
         sentences.append(f"Bold: clearly ahead of every other row{' but the expert' * has_expert}.")
     return " ".join(sentences)
 
