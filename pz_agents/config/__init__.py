@@ -229,7 +229,8 @@ def convert_scalars(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -
     """Return ``values`` with ``"12"``, ``12.0`` and ``"no"`` converted as validation will."""
     read = dict(values)
     for name in values.keys() & kind.model_fields.keys():
-        value, annotation = values[name], kind.model_fields[name].annotation
+        value = values[name]
+        annotation: Any = kind.model_fields[name].annotation
         if isinstance(value, Mapping) and (inner := _model_in(annotation)):
             read[name] = convert_scalars(inner, value)
         elif isinstance(value, str | float) and _is_scalar(annotation):
