@@ -219,7 +219,7 @@ def test_the_quickstart_needs_no_data_and_its_rows_are_the_methods_that_they_nam
     assert {"grpo", "priorzero"} <= {cell.method for cell in households}
 
 
-@pytest.mark.parametrize(("name", "number"), [("quickstart", 8), ("starter", 12)])
+@pytest.mark.parametrize(("name", "number"), [("quickstart", 0), ("starter", 12)])
 def test_row_with_a_warm_start_takes_another_preset(name, number):
     loaded = load_matrix(name, ["train.preset=smoke"])
     cell, *_ = expand(loaded.model_copy(update={"rows": (loaded.rows[number],)}))
