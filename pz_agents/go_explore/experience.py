@@ -91,7 +91,7 @@ class Experience:
         outcomes.deaths += died
         outcomes.openings += visit.is_gain
         outcomes.takings += visit.is_gain and state.held != origin.held
-        outcomes.idles += state == origin
+        outcomes.idles += state == origin and not died
         if moved:
             self._add_exit(outcomes, command, state.place)
 

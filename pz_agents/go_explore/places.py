@@ -47,7 +47,7 @@ class Outcomes:
     rewards, losses, deaths: tries that earned a reward, lost points, and killed.
     failures: returns that lost their path at it, alive.
     openings, takings: tries that opened something and lost no thing, and that got a new thing.
-    idles: tries that left the state as it was.
+    idles: tries that left the state as it was, and the player alive.
     target: the other place that it last led to. strays: how often that changed.
     """
 

@@ -143,3 +143,13 @@ def test_an_edit_mostly_keeps_the_recorded_beginning_of_a_path():
     paths = [", ".join(move for _, move in editor.shortened(end, 0)) for editor in editors]
     assert 10 < sum(path.startswith(beginning) for path in paths) < 20
     assert all(path.endswith("take gold") and path.count(",") < 14 for path in paths)
+
+
+@with_and_without
+def test_deaths_in_an_unchanged_state_lower_a_commands_chance(has_rules):
+    graph, chances = make_graph(has_rules), []
+    for _ in range(12):
+        hall = add_episode(graph, "> Hall, 0, jump, wait")
+        graph.add(Visit(hall, "jump", hall.state, 0, "death"))
+        chances.append(find_chances(graph, hall)["jump"])
+    assert chances == sorted(chances, reverse=True)
