@@ -148,31 +148,23 @@ questions:
   - suite: priorzero
     question: Does PriorZero with Go-Explore learn a text adventure?
     game: Zork I
-    row: priorzero adventure
+    row: priorzero
     column: Zork1
-    controls: {go-explore adventure: Go-Explore}
+    controls: {go-explore: Go-Explore}
     answer: Yes, by exploration. Go-Explore does as well without a network.
   - suite: priorzero
     question: Does PriorZero's small prior help?
-    game: Zork I, preset `exploring`
-    row: priorzero exploring
+    game: Zork I
+    row: priorzero
     column: Zork1
-    controls: {unizero exploring: no prior}
+    controls: {unizero: no prior}
     answer: Not measurably.
   - suite: priorzero
     question: Does PriorZero's search help?
-    game: Zork I, preset `exploring`
-    row: priorzero exploring
-    column: Zork1
-    controls: {its policy head alone: its policy head}
-    answer: Not measurably.
-  - suite: priorzero
-    question: Does PriorZero learn without directed exploration?
-    game: Detective
+    game: Zork I
     row: priorzero
-    column: Detective
-    controls: {unizero: UniZero, mini-prior alone: its prior alone}
-    answer: Yes, in this easy game. UniZero does as well without a prior.
+    column: Zork1
+    answer: No. Its policy head has learned the route.
   - suite: real-math
     question: Does SmolLM2-1.7B solve real math problems zero-shot?
     game: GSM8K

@@ -115,4 +115,4 @@ def test_a_built_in_matrix_is_selected_from_by_either_name_of_a_method(name):
     unset = dict.fromkeys(("data", "episodes", "models", "seeds", "overrides", "suite", "prices"))
     chosen = read_options(matrix="priorzero", agents=[name], envs=["pz/Zork1-v0"], **unset)
     assert not chosen.added
-    assert {cell.method for cell in chosen.split_cells()[0]} == {"graph"}
+    assert {cell.method for cell in chosen.split_cells()[0]} == {"go-explore"}
