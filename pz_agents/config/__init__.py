@@ -264,8 +264,9 @@ def _explain(
         hint = ". YAML reads yes, no, on, off, true and false as switches; put text in quotes"
     elif problem["type"] == "string_type" and isinstance(value, int | float):
         hint = ". Put it in quotes to make it text"
-    elif isinstance(value, Mapping) and (tops := sorted(value.keys() & kind.model_fields.keys())):
-        hint = f". Here `{tops[0]}` is a setting at the top level" if problem["loc"] else ""
+    elif problem["type"] == "literal_error" and isinstance(value, Mapping):
+        top_level = sorted(value.keys() & kind.model_fields.keys())
+        hint = f". Here `{top_level[0]}` is a setting at the top level" if top_level else ""
     return f"`{path}`: {said} (got {shorten(repr(value), 200)}){hint}"
 
 
