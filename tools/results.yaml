@@ -111,17 +111,15 @@ questions:
   - suite: models
     question: Does the planner keep what SmolLM2-135M knows?
     game: Crates, with new words
-    row: planner · 135M
+    row: planner
     column: Crates
-    not_controls: [taught model · 135M, taught model · 360M, teacher · 360M]
-    answer: Yes. The run chooses its taught model as its agent. The game was written for pz.
+    answer: Yes. Without the model, it is no better than chance. The game was written for pz.
   - suite: models
     question: Does GRPO use what SmolLM2-135M knows?
     game: Crates, with new words
-    row: grpo · 135M
+    row: grpo
     column: Crates
-    not_controls: [taught model · 135M, taught model · 360M, teacher · 360M]
-    answer: Yes, about as well as the planner. It needs settings that keep it exploring.
+    answer: Yes, but less well than the planner.
   - suite: from-rewards
     question: Does MCTS earn points?
     game: Sokoban in new rooms

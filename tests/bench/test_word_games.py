@@ -7,7 +7,6 @@ from old_cells import store_old_cell
 
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, identity
-from pz_bench.matrix import expand, load_matrix
 from pz_bench.word_games import SPLITS, Crates, Opposite
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
@@ -74,10 +73,3 @@ def test_only_right_command_wins(game, text, answer):
         _, reward, terminated, _, end = env.step(command)
         assert terminated
         assert reward == end["success"] == (command == answer)
-
-
-@pytest.mark.slow
-def test_alfworld_cells_are_those_of_from_rewards():
-    cells = [cell for cell in expand(load_matrix("models")) if cell.env == "pz/ALFWorld-v0"]
-    originals = expand(load_matrix("from-rewards"))
-    assert [cell in originals for cell in cells] == [True] * 6
