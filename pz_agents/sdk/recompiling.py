@@ -51,7 +51,7 @@ class Recompiler(NamedTuple):
     import_module: Callable[[str], ModuleType]
 
     def replace_maker(self, name: str, maker: Any) -> Any:
-        """Return what to call in place of cloudpickle's function ``name``."""
+        """Return the replacement for cloudpickle's function ``name``, or ``maker`` itself."""
         if name == "_builtin_type":
             return lambda kind: StoredCode if kind == "CodeType" else maker(kind)
         return self._make_function if name == "_make_function" else maker

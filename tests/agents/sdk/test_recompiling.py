@@ -39,7 +39,7 @@ open("starts.txt", "a").write("x")
 
 @pytest.fixture
 def store(tmp_path, monkeypatch):
-    """Return what stores a variable of ``SCRIPT`` as another Python, and returns its name."""
+    """Return a function that stores a variable of ``SCRIPT`` as another Python would."""
     script, main = tmp_path / "experiment.py", ModuleType("__main__")
     script.write_text(SCRIPT)
     main.__file__ = str(script)
