@@ -1,6 +1,6 @@
 """An environment as a chat model plays it: ``Game``, messages in and messages out.
 
-TRL's ``GRPOTrainer`` takes it as it is (1.16 to 1.20), with the data set that ``tasks`` returns::
+TRL's ``GRPOTrainer`` takes it as it is (1.16 to 1.21), with the data set that ``tasks`` returns::
 
     GRPOTrainer(..., environment_factory=partial(Game, "pz/ALFWorld-v0"), train_dataset=tasks(500))
 

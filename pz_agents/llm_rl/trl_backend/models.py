@@ -15,7 +15,6 @@ from typing import Any
 import torch
 import trl
 from datasets import Dataset
-from packaging.version import Version
 from peft import LoraConfig
 from transformers import AutoConfig
 
@@ -131,11 +130,6 @@ def _starting_vllm(
     folder: Path, engine: vllm.EngineSettings, settings: TrainSettings
 ) -> Iterator[None]:
     """Prepare for the start of TRL's engine, and name it in what fails meanwhile."""
-    if Version(trl.__version__) < Version("1.21"):
-        raise EngineStartError(
-            f"`engines` with `backend=trl` need TRL 1.21, and this is {trl.__version__}. Run: pip "
-            "install 'trl==1.21.*'"
-        )
     from trl.generation import vllm_generation
 
     start = vllm_generation.LLM

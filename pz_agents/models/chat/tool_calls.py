@@ -17,7 +17,6 @@ from pz_agents.errors import WrongModelError
 from pz_agents.models.chat.message import Message, ParsedReply, ToolCall, Tools, dump_arguments
 from pz_agents.models.chat.reply_writer import GuardedTemplate, ReplyWriter
 from pz_agents.types import Ids
-from pz_envs._arguments import read_signature
 from pz_envs.errors import require
 
 _WORD = "pzArgument"
@@ -110,10 +109,8 @@ class ToolFormat:
         self.check()
         from trl.chat_template_utils import parse_response
 
-        # Later releases of TRL type the arguments by their schemas.
-        typed = {"tools": tools} if "tools" in read_signature(parse_response).parameters else {}
         parsed = parse_response(
-            self._tokenizer, token_ids.tolist(), prefix=prompt_ids.tolist(), **typed
+            self._tokenizer, token_ids.tolist(), prefix=prompt_ids.tolist(), tools=tools
         )
         # Equal samples get equal ids, since some templates render them. Mistral's want 9 letters.
         digest = hashlib.sha256(np.concatenate([prompt_ids, token_ids]).tobytes()).hexdigest()

@@ -214,9 +214,9 @@ def line_sheet(legends: Sequence[Sequence[str]]) -> tuple[Figure, list[Any]]:
 def legend(axes: Any, lines: Sequence[Any], labels: Sequence[str]) -> None:
     """Write the names of the lines under the axes."""
     height = axes.get_position().height * axes.figure.get_size_inches()[1]
-    box = axes.legend(
+    axes.legend(
         lines,
-        [""] * len(labels),  # matplotlib 3.9 would drop a label that begins with an underscore
+        [name(label, _LONGEST_IN_LEGEND) for label in labels],
         loc="upper left",
         bbox_to_anchor=(-0.1, -0.4 / height),
         ncols=_legend_columns(labels),
@@ -227,8 +227,6 @@ def legend(axes: Any, lines: Sequence[Any], labels: Sequence[str]) -> None:
         handlelength=2.0,
         labelspacing=0.3,
     )
-    for text, label in zip(box.get_texts(), labels, strict=False):
-        text.set_text(name(label, _LONGEST_IN_LEGEND))
 
 
 def set_curve_ticks(axes: Any, x_intervals: int = 5, y_intervals: int = 5) -> None:

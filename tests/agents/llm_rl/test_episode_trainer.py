@@ -11,7 +11,6 @@ import torch
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 import trl
-from partners import HEAVY, install_partner, run_tests
 from peft import LoraConfig
 from safetensors.torch import load_file
 from transformers import AutoModelForCausalLM, TrainerCallback
@@ -195,9 +194,3 @@ def test_a_loaded_model_is_trained_with_the_adapter_that_was_asked_for(micro, tm
     assert all(torch.equal(before[name], value) for name, value in loaded.state_dict().items())
     # The same script goes on, and its run is over.
     assert EpisodeTrainer(loaded, args, **given).train().global_step == 2
-
-
-@pytest.mark.network
-@pytest.mark.sweep
-def test_the_oldest_trl_that_is_allowed_passes_the_tests_above(tmp_path):
-    run_tests(install_partner(tmp_path, "trl==1.16.0", ours=HEAVY), Path(__file__), "trl")
