@@ -6,17 +6,14 @@ demanded engine that is not installed, 4 when so many episodes failed that the r
 Ctrl-C exits 130, another signal 128 plus its number, and the same command goes on.
 """
 
-from __future__ import annotations
-
 import collections
-import enum
 import functools
 import json
 import logging
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
@@ -29,7 +26,9 @@ from pz_agents.commands.shared import (
     PricesOption,
     escape_unencodable,
     interruptible,
+    make_app,
     say,
+    write_examples,
 )
 from pz_agents.commands.waiting import show_wait
 from pz_agents.cpu.quick_exit import skip_collection_at_exit
@@ -39,14 +38,11 @@ from pz_agents.pretraining.cli import pretrain, teach_prior
 if TYPE_CHECKING:
     from pz_agents.training.settings import RunSettings
 
-app = typer.Typer(
-    help="Train and evaluate agents in text environments: PriorZero, PriorZero with PPO, UniZero, "
+app = make_app(
+    "pz-agents",
+    "Train and evaluate agents in text environments: PriorZero, PriorZero with PPO, UniZero, "
     "GRPO, OPMD, RAFT and R3L.",
-    epilog="\b\nExample:\n  pz-agents train --algorithm priorzero --env pz/ALFWorld-v0",
-    no_args_is_help=True,
-    add_completion=False,
-    rich_markup_mode=None,
-    pretty_exceptions_enable=False,
+    "train --algorithm priorzero --env pz/ALFWorld-v0",
 )
 
 _ALGORITHM_HELP = (
@@ -64,24 +60,7 @@ Assignments = Annotated[
 
 def _help(summary: str, *examples: str) -> dict[str, Any]:
     """Return a command's line in the list of commands, and its examples, which are not wrapped."""
-    lines = "\n".join(f"  pz-agents {example}" for example in examples)
-    return {"short_help": summary, "epilog": f"\b\nExample{'s' * (len(examples) > 1)}:\n{lines}"}
-
-
-class Mode(enum.StrEnum):
-    """What ``train`` does."""
-
-    both = "both"
-    explore = "explore"
-    train = "train"
-    bench = "bench"
-
-
-class Goal(enum.StrEnum):
-    """Which values of a metric are better."""
-
-    max = "max"
-    min = "min"
+    return {"short_help": summary, "epilog": write_examples("pz-agents", *examples)}
 
 
 class _PrintableFormatter(logging.Formatter):
@@ -112,26 +91,6 @@ def main() -> None:
         say("\n".join((f"error: {error}", *getattr(error, "__notes__", ()))), err=True)
         codes = {ConfigError: 2, EngineMissing: 3, FailureBudgetError: 4}
         sys.exit(next((code for kind, code in codes.items() if isinstance(error, kind)), 1))
-
-
-def _print_version(wanted: bool) -> None:
-    if wanted:
-        from pz_envs._version import version_line
-
-        typer.echo(version_line("pz-agents"))
-        raise typer.Exit
-
-
-@app.callback()
-def _options(
-    version: Annotated[
-        bool,
-        typer.Option(
-            "--version", callback=_print_version, is_eager=True, help="Print the version."
-        ),
-    ] = False,
-) -> None:
-    """Language-model agents for text environments."""
 
 
 @app.command(
@@ -194,9 +153,9 @@ def train(
     ] = None,
     settings: Assignments = [],  # noqa: B006  (typer reads it, nobody changes it)
     mode: Annotated[
-        Mode,
+        Literal["both", "explore", "train", "bench"],
         typer.Option(help="explore: only play; train: only learn; bench: evaluate checkpoints."),
-    ] = Mode.both,
+    ] = "both",
     runtime: Annotated[
         str | None,
         typer.Option(metavar="local|ray|ray:ADDRESS", help="Where workers and engines live."),
@@ -244,7 +203,7 @@ def train(
     report = functools.partial(say, err=True)
     context.with_resource(record_files())  # making the settings imports the user's code
     chosen, folder, resume = context.with_resource(choose_run(context.params, report))
-    place = add_default_engine if mode is Mode.both else remove_layout
+    place = add_default_engine if mode == "both" else remove_layout
     chosen = place(chosen)
     trainer = find_trainer(chosen)
     if why:
@@ -253,25 +212,23 @@ def train(
     if print_config:
         typer.echo(json.dumps(chosen.resolved(), indent=1))
         return
-    if mode.value not in trainer.MODES:
-        raise ConfigError(
-            f"--mode {mode.value} is for language models with backend=pz; leave it out"
-        )
+    if mode not in trainer.MODES:
+        raise ConfigError(f"--mode {mode} is for language models with backend=pz; leave it out")
     with interruptible():
-        if getattr(chosen, "datasets", ()) and mode is not Mode.train:
+        if getattr(chosen, "datasets", ()) and mode != "train":
             from pz_agents.data.checks import describe_data
 
             for line in describe_data(chosen, evaluates=bool(chosen.eval_episodes)):
                 say(line, err=True)
         show_wait("checking the run")
-        check_start(chosen, plays=mode in (Mode.both, Mode.explore))
-        if mode is Mode.bench:
+        check_start(chosen, plays=mode in ("both", "explore"))
+        if mode == "bench":
             _bench(chosen, folder)
-        elif mode is Mode.explore:
+        elif mode == "explore":
             _explore(chosen, folder)
         else:
             if not no_plan:
-                check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
+                check_memory(chosen, report, override="--no-plan", plays=mode == "both")
             typer.echo(_start_line(chosen, folder), err=True)
             _train_with_progress(chosen, folder, mode, resume)
 
@@ -320,7 +277,7 @@ def _explore(settings: Any, folder: Path) -> None:
     typer.echo(f"batches: {explore(settings, folder, on_batch=on_batch)}")
 
 
-def _train_with_progress(settings: Any, out: Path, mode: Mode, resume: str) -> None:
+def _train_with_progress(settings: Any, out: Path, mode: str, resume: str) -> None:
     import torch
 
     from pz_agents.commands.train_console import StepConsole, show_result
@@ -329,7 +286,7 @@ def _train_with_progress(settings: Any, out: Path, mode: Mode, resume: str) -> N
 
     if not torch.cuda.device_count():  # garbage may hold a GPU's scarce memory
         collect_rarely()
-    run = train_only if mode is Mode.train else train_both
+    run = train_only if mode == "train" else train_both
     with StepConsole(settings, out).opened() as console:
         policy = run(settings, out, resume=resume, on_progress=console.show_step)
     show_result(settings, out, policy)
@@ -451,7 +408,9 @@ def tune(
     metric: Annotated[
         str, typer.Option(help="A name in metrics.jsonl, e.g. eval_success.")
     ] = "mean_reward",
-    mode: Annotated[Goal, typer.Option(help="Whether high or low values are good.")] = Goal.max,
+    mode: Annotated[
+        Literal["max", "min"], typer.Option(help="Whether high or low values are good.")
+    ] = "max",
     ray: Annotated[
         str, typer.Option(metavar="local|auto|ADDRESS", help="Start a Ray here, or join a cluster.")
     ] = "local",
@@ -484,7 +443,7 @@ def tune(
             out,
             trials=trials,
             metric=metric,
-            mode=mode.value,
+            mode=mode,
             runtime=ray_runtime(ray),
             concurrent=concurrent,
             seed=seed,

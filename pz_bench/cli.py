@@ -4,8 +4,6 @@ Exit codes: 0 all is well, 1 some cells failed or a check did, 2 wrong usage, 3 
 measured yet, 130 interrupted, 143 interrupted by SIGTERM.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import itertools
@@ -19,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pz_agents.commands.shared import ConcurrencyOption
+from pz_agents.commands.shared import ConcurrencyOption, make_app
 from pz_agents.commands.waiting import show_wait
 from pz_agents.cpu.quick_exit import skip_collection_at_exit
 from pz_bench.commands import options
@@ -36,41 +34,17 @@ _STATUS_LINES = 20
 _YOUNG_OBJECTS = 100_000
 """New objects between two garbage collections; a table has a million."""
 
-app = typer.Typer(
-    name="pz-bench",
-    help="Measure agents on text environments and write leaderboards. A cell is one agent on one "
+app = make_app(
+    "pz-bench",
+    "Measure agents on text environments and write leaderboards. A cell is one agent on one "
     "environment with one seed. Results are kept: a finished cell is measured again only if "
     "you change its settings or files, or if pz has corrected its result.",
-    epilog=examples("run --matrix", "run --matrix grid", "add ./my_agent.py"),
-    no_args_is_help=True,
-    add_completion=False,
-    pretty_exceptions_enable=False,
-    rich_markup_mode=None,
+    *("run --matrix", "run --matrix grid", "add ./my_agent.py"),
 )
 init_app = typer.Typer(
     help="Write a working template.", epilog=examples("init agent my-agent"), no_args_is_help=True
 )
 app.add_typer(init_app, name="init")
-
-
-def _print_version(wanted: bool) -> None:
-    if wanted:
-        from pz_envs._version import version_line
-
-        say(version_line("pz-bench"))
-        raise typer.Exit
-
-
-@app.callback()
-def _read_main_options(
-    version: Annotated[
-        bool,
-        typer.Option(
-            "--version", callback=_print_version, is_eager=True, help="Print the version."
-        ),
-    ] = False,
-) -> None:
-    pass
 
 
 @app.command(

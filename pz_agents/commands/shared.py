@@ -1,4 +1,4 @@
-"""What the commands of ``pz-agents`` share. It imports nothing slow."""
+"""What the commands of ``pz-agents`` and ``pz-bench`` share. It imports nothing slow."""
 
 import contextlib
 import io
@@ -40,6 +40,41 @@ PricesOption = Annotated[
     ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+
+
+def write_examples(program: str, *commands: str) -> str:
+    """Return the end of a help text: whole commands, which are not wrapped."""
+    heading = "Examples:" if len(commands) > 1 else "Example:"
+    return "\n".join(["\b", heading, *(f"  {program} {command}" for command in commands)])
+
+
+def make_app(program: str, summary: str, *examples: str) -> typer.Typer:
+    """Return a command line that has plain help texts and ``--version``."""
+
+    def print_version(wanted: bool) -> None:
+        if wanted:
+            from pz_envs._version import version_line
+
+            say(version_line(program))
+            raise typer.Exit
+
+    option = typer.Option(
+        "--version", callback=print_version, is_eager=True, help="Print the version."
+    )
+
+    def read_options(version: Annotated[bool, option] = False) -> None:
+        """Declare the options that stand before a command."""
+
+    return typer.Typer(
+        name=program,
+        help=summary,
+        epilog=write_examples(program, *examples),
+        callback=read_options,
+        no_args_is_help=True,
+        add_completion=False,
+        rich_markup_mode=None,
+        pretty_exceptions_enable=False,
+    )
 
 
 class PresetListingCommand(TyperCommand):

@@ -1,9 +1,12 @@
 """The options that several commands of ``pz-bench`` share. It imports nothing slow."""
 
+import functools
 from pathlib import Path
 from typing import Annotated
 
 import typer
+
+from pz_agents.commands.shared import write_examples
 
 RUNS = Path("runs")
 OUT = Path("leaderboards")
@@ -135,8 +138,4 @@ GpuPriceOption = Annotated[
     typer.Option("--gpu-price", metavar="USD", min=0, help="Dollars for one GPU for one hour."),
 ]
 
-
-def examples(*commands: str) -> str:
-    """Return the end of a command's help: whole commands, which are not wrapped."""
-    heading = "Examples:" if len(commands) > 1 else "Example:"
-    return "\n".join(["\b", heading, *(f"  pz-bench {command}" for command in commands)])
+examples = functools.partial(write_examples, "pz-bench")

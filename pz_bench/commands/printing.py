@@ -6,19 +6,14 @@ from typing import Any
 
 import typer
 
+from pz_agents.commands.shared import say as say
+
 
 def open_console(*, err: bool = False) -> Any:
     """Return a console on standard output, or on standard error."""
     from rich.console import Console
 
     return Console(stderr=err)
-
-
-def say(text: str, *, err: bool = False) -> None:
-    """Print a line. Control characters from users' files and agents are spelled out."""
-    from pz_envs._terminal import printable
-
-    typer.echo(printable(text), sys.stderr if err else None)  # `err=` would bypass a live display
 
 
 def warn(lines: Iterable[str]) -> None:
