@@ -4,8 +4,8 @@ So a function that wraps ``gymnasium.make("pz/Sokoban-v0")`` is evaluated on the
 bare id is. A split that the user's code names is kept.
 """
 
-import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal
@@ -34,14 +34,9 @@ class Request:
 _request: ContextVar[Request | None] = ContextVar("request", default=None)
 
 
-@contextlib.contextmanager
-def passing_on(request: Request) -> Iterator[None]:
+def passing_on(request: Request) -> AbstractContextManager[object]:
     """Let ``request`` hold for the environments that this thread makes in the block."""
-    token = _request.set(request)
-    try:
-        yield
-    finally:
-        _request.reset(token)
+    return _request.set(request)
 
 
 def default_kwargs(row: EnvRow) -> dict[str, Any]:

@@ -276,8 +276,7 @@ def _gymnasium(subject: _Subject) -> None:
     else:
         env = make_wrapped(subject.env_id, **subject.kwargs)
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+        with warnings.catch_warnings(action="ignore"):
             gymnasium_check(env.unwrapped, skip_render_check=subject.env_id is None)
     finally:
         env.close()

@@ -4,8 +4,6 @@ Anything heavy is imported inside the command that needs it, so that ``--help`` 
 error that pz raises on purpose is one line on standard error: exit 2 for wrong usage, else 1.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import gc

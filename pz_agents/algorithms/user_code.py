@@ -4,8 +4,6 @@ A wrong return value is named here, where it enters pz. The mathematics is check
 on request only: an experiment may break a rule on purpose.
 """
 
-from __future__ import annotations
-
 import functools
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence

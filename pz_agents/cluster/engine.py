@@ -4,8 +4,6 @@ New weights come through shared memory or a process group, and replace the serve
 have arrived.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Any
 

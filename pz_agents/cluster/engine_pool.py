@@ -6,8 +6,6 @@ new one. Until then, a new engine reads the shared memory. An engine that shares
 learner sleeps from the end of a batch until its next weights.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

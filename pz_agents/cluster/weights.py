@@ -1,7 +1,5 @@
 """One version of the weights on its way to workers and engines, and what sends it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -76,15 +76,14 @@ class StepConsole:
     @contextlib.contextmanager
     def opened(self) -> Iterator[StepConsole]:
         """Show the run that this block trains."""
-        token = show_status.set(self.show_status)
-        notice_token = show_notice.set(self._print)
-        try:
-            with self._bar, log_above():
-                yield self
-                self._bar.update(self._task, line=self._step_line)
-        finally:
-            show_status.reset(token)
-            show_notice.reset(notice_token)
+        with (
+            show_status.set(self.show_status),
+            show_notice.set(self._print),
+            self._bar,
+            log_above(),
+        ):
+            yield self
+            self._bar.update(self._task, line=self._step_line)
 
     def show_step(self, step: int, total: int, metrics: Mapping[str, float]) -> None:
         """Show the metrics of a step that has ended."""
@@ -156,13 +155,8 @@ def print_progress(settings: Any) -> Iterator[OnProgress]:
         figures = step_line(metrics, imitates=imitates(settings.algorithm))
         show(f"step {step}/{total}{describe_time_left()}")
 
-    token = show_status.set(show)
-    notice_token = show_notice.set(partial(say, err=True))
-    try:
+    with show_status.set(show), show_notice.set(partial(say, err=True)):
         yield show_step
-    finally:
-        show_notice.reset(notice_token)
-        show_status.reset(token)
 
 
 def show_result(settings: Any, folder: Path, policy: Path) -> None:

@@ -135,9 +135,7 @@ def _parse_toml(text: str) -> Any:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         cause = str(error).replace("Cannot overwrite a value", "a key is repeated")
-        position = re.search(r"at line (\d+)", cause)
-        number = int(position[1]) if position else text.count("\n") + 1
-        raise _syntax_error(cause, text, number) from None
+        raise _syntax_error(cause, text, error.lineno) from None
 
 
 def _parse_json(text: str) -> Any:

@@ -1,7 +1,5 @@
 """The command ``pz-agents eval``. Importing this loads no torch."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

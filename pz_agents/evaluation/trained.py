@@ -1,7 +1,5 @@
 """Loads the agent that plays an evaluation, whatever its method and whoever asks for it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 

@@ -5,8 +5,6 @@ the least. No micro-batch of several rows exceeds the budget. When memory runs o
 are dropped and the update starts again with half the budget, or with its longest row cut.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 from collections.abc import Sequence

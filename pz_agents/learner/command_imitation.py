@@ -12,8 +12,6 @@ Rows with a ``ReplyTarget`` take the policy gradient on whole replies too, with 
     RFT   = -mean_states min(r A, clip(r, 1 - clip, 1 + clip) A)
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ that the first values are 0, and has its own optimizer, rate and number of updat
 transformers sequence classifier with one label, and is saved as one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal

@@ -1,7 +1,5 @@
 """Chooses the device and the precision that a network is trained with."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Literal
 
 import torch

@@ -8,8 +8,6 @@ On a CPU, with ``choose=whole``, and where long prompts are shared, they form a 
 what they share is computed once.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -11,8 +11,6 @@ With learner ranks (``ranks.py``), each rank has an updater with ``shards``, and
 run's process passes its work to their ``team``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -7,8 +7,6 @@ ranks, and so on, through a process group of their own. That is NCCL where each 
 GPU, and gloo where a rank and an engine share one. The run's process only hosts the groups' stores.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ Batch ``n`` of a run has the same tasks and keys wherever and whenever it is pla
 weights it has the same episodes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -324,9 +324,8 @@ def _loop_arguments(
     tracking = {"logging_strategy": "no", "report_to": "none", "disable_tqdm": True}
     if args is not None:
         tracking = {name: getattr(args, name) for name in TRACKING if hasattr(args, name)}
-    with warnings.catch_warnings():
-        # Renamed in transformers; only the old name works in all versions we allow.
-        warnings.simplefilter("ignore", FutureWarning)
+    # transformers has renamed an argument; only the old name works in all versions that pz allows.
+    with warnings.catch_warnings(action="ignore", category=FutureWarning):
         arguments = trl.GRPOConfig(
             output_dir=str(folder),
             max_steps=1,

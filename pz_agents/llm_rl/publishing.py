@@ -6,8 +6,6 @@ away. Workers with a model of their own get files, and a separate explorer reads
 An algorithm's state and an agent's memory go along to whoever plays.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -9,8 +9,6 @@ one process plays and learns ends with the same bytes whether or not it was inte
 processes play (``modes.py``), no group of episodes is lost or trained on twice.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

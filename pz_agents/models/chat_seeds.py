@@ -1,23 +1,18 @@
 """The seeds of ``model.chat``: each call in a turn gets its own, so equal prompts are resampled."""
 
-import contextlib
 import contextvars
 import itertools
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 
 from pz_envs.seeding import derive_seed
 
 _seeds: contextvars.ContextVar[Iterator[int] | None] = contextvars.ContextVar("seeds", default=None)
 
 
-@contextlib.contextmanager
-def seed_chats(turn_seed: int) -> Iterator[None]:
+def seed_chats(turn_seed: int) -> AbstractContextManager[object]:
     """Give each ``chat`` of this thread in the block a seed of its own, from that of its turn."""
-    token = _seeds.set(derive_seed(turn_seed, "chat", number) for number in itertools.count())
-    try:
-        yield
-    finally:
-        _seeds.reset(token)
+    return _seeds.set(derive_seed(turn_seed, "chat", number) for number in itertools.count())
 
 
 def draw_chat_seed() -> int:

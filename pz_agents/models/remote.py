@@ -10,8 +10,6 @@ Samples depend on their seeds alone, so a request that is repeated gives what th
 have given. Weights travel as the files of a ``save_pretrained`` folder.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import logging

@@ -7,8 +7,6 @@ starting model on the same tokens. ``rows.py`` makes the rows, and ``PolicyUpdat
 With `critic=heads`, SFT and RFT are on whole replies; see ``learner/command_imitation.py``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import partial

@@ -1,5 +1,6 @@
 """Finds the language model in a PriorZero run's folders."""
 
+import shutil
 from pathlib import Path
 
 from pz_agents.errors import ModelError
@@ -8,7 +9,6 @@ from pz_agents.models.files.folders import ADAPTER_CONFIG
 from pz_agents.training import checkpoint
 from pz_agents.training.base_model import keep_base_model
 from pz_agents.training.trainer import Trainer
-from pz_agents.training.weights_once import clone_tree
 
 FOLDER = "language"
 """Where a checkpoint keeps the language model; ``model`` in there is what ``load_model`` takes."""
@@ -30,7 +30,7 @@ def copy_policy(newest: Path, target: Path) -> None:
     Trainer.copy_policy(newest, target)
     language = trained_model(newest / "policy")
     if language is not None:
-        clone_tree(language, target / FOLDER)
+        shutil.copytree(language, target / FOLDER, dirs_exist_ok=True)
 
 
 def first_model(model: str, start: Path | None, folder: Path, *, resumed: bool) -> str:

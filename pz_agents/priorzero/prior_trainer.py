@@ -1,8 +1,7 @@
 """The language model's side of a PriorZero run: load it, draw examples, train it and save it."""
 
-from __future__ import annotations
-
 import contextlib
+import shutil
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from pathlib import Path
@@ -36,7 +35,6 @@ from pz_agents.priorzero.settings import (
 from pz_agents.priorzero.targets import ReplyExample, load_target, make_decisions, make_examples
 from pz_agents.runtime import Runtime, open_runtime
 from pz_agents.training.schedules import Schedule
-from pz_agents.training.weights_once import clone_tree
 from pz_agents.worldmodel.learner import WorldModelLearner
 
 if TYPE_CHECKING:
@@ -116,7 +114,7 @@ class PriorTrainer:
             else:
                 self.model.save(target)
         elif self.source != settings.guide.model:  # the one of `start_from`
-            clone_tree(Path(self.source), target)
+            shutil.copytree(Path(self.source), target, dirs_exist_ok=True)
 
     def save_play_record(self, folder: Path) -> None:
         """Store with a checkpoint's model how it plays alone, if the prior has its own prompt."""

@@ -4,8 +4,6 @@ Other projects' prompts are not part of pz. A template quotes them from a ``Sour
 downloaded once and checked by its hash. Nothing in such a file is executed.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import json

@@ -12,7 +12,6 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -98,14 +97,9 @@ class Machine:
         )
 
 
-@contextlib.contextmanager
-def assume_gpus(text: str | None) -> Iterator[None]:
+def assume_gpus(text: str | None) -> contextlib.AbstractContextManager[object]:
     """Let ``describe_gpus`` return ``text`` meanwhile, unless that is empty."""
-    token = _assumed.set(text)
-    try:
-        yield
-    finally:
-        _assumed.reset(token)
+    return _assumed.set(text)
 
 
 def describe_gpus() -> str:

@@ -4,10 +4,10 @@ Work is left only where it calls ``check_deadline``, such as between two turns. 
 games that it used can be used again. A deadline holds for the thread that set it.
 """
 
-import contextlib
 import contextvars
 import time
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 
 _is_late: contextvars.ContextVar[Callable[[], bool]] = contextvars.ContextVar(
     "is_late", default=lambda: False
@@ -18,14 +18,11 @@ class OutOfTime(BaseException):
     """The deadline has passed. It is no ``Exception``, which would count as an agent's failure."""
 
 
-@contextlib.contextmanager
-def deadline(moment: float, when: Callable[[], bool] = lambda: True) -> Iterator[None]:
+def deadline(
+    moment: float, when: Callable[[], bool] = lambda: True
+) -> AbstractContextManager[object]:
     """Let this block raise ``OutOfTime`` after ``moment`` of ``time.monotonic``, if ``when()``."""
-    token = _is_late.set(lambda: time.monotonic() >= moment and when())
-    try:
-        yield
-    finally:
-        _is_late.reset(token)
+    return _is_late.set(lambda: time.monotonic() >= moment and when())
 
 
 def check_deadline() -> None:
@@ -37,12 +34,9 @@ def check_deadline() -> None:
 _began: contextvars.ContextVar[float | None] = contextvars.ContextVar("began", default=None)
 
 
-@contextlib.contextmanager
+@contextmanager
 def start_clock() -> Iterator[float]:
     """Yield when the outermost of these blocks began, so that a budget includes the start-up."""
     began = _began.get() or time.monotonic()
-    token = _began.set(began)
-    try:
+    with _began.set(began):
         yield began
-    finally:
-        _began.reset(token)

@@ -1,7 +1,5 @@
 """An episode's model calls: how the trainer samples them, and how they become its actions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any

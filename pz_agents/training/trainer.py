@@ -5,6 +5,7 @@ method has a default. To read one, open ``llm_rl/trainer.py`` or ``priorzero/tra
 """
 
 import contextlib
+import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
@@ -12,7 +13,6 @@ from typing import Any, ClassVar
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.training.progress import Stage
-from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import StopReason, Trajectory
 
 Collect = Callable[[int], None]
@@ -86,7 +86,8 @@ class Trainer:
     @staticmethod
     def copy_policy(newest: Path, target: Path) -> None:
         """Copy the policy of the checkpoint ``newest`` into the folder ``target``."""
-        clone_tree(newest / "policy", target)
+        # No hard links: overwriting the policy would then destroy the checkpoint.
+        shutil.copytree(newest / "policy", target, dirs_exist_ok=True)
 
     def list_evaluations(self, settings: Any) -> list[Evaluation]:
         """Return how the held-out episodes of each environment are played now."""

@@ -1,13 +1,8 @@
 """Keeps a run from storing the same weights several times.
 
-A checkpoint's training state leaves out the weights that its saved model holds exactly. The final
-``policy`` is a copy of the last checkpoint's. It shares their blocks on file systems with reflinks
-(Btrfs, XFS, ZFS). It is no hard link, because overwriting it would then destroy the checkpoint.
+A checkpoint's training state leaves out the weights that its saved model holds exactly.
 """
 
-import contextlib
-import os
-import shutil
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -16,22 +11,6 @@ from pz_agents.migrate import upgrade_updater_state
 from pz_envs.errors import DataError
 
 _IN_MODEL = "in the model's folder"
-
-
-def clone_tree(source: Path, target: Path) -> None:
-    """Copy a folder into ``target``, with reflinks where the file system has them."""
-    shutil.copytree(source, target, dirs_exist_ok=True, copy_function=_clone_file)
-
-
-def _clone_file(source: str, target: str) -> None:
-    left = os.path.getsize(source)
-    if copy_range := getattr(os, "copy_file_range", None):  # Linux makes reflinks in it
-        with contextlib.suppress(OSError), open(source, "rb") as old, open(target, "wb") as new:
-            while left and (copied := copy_range(old.fileno(), new.fileno(), left)):
-                left -= copied
-    if left or not os.path.exists(target):
-        shutil.copyfile(source, target)
-    shutil.copystat(source, target)
 
 
 def omit_saved(trained: Mapping[str, Any], model: Path) -> dict[str, Any]:

@@ -79,11 +79,8 @@ def outline_of(spec: Spec) -> dict[str, Any] | None:
     """Return the outline of a cell; None if it runs only pz's own code."""
     if not list_code(spec):
         return None
-    token = ENTRY_FILES_ONLY.set(True)
-    try:
+    with ENTRY_FILES_ONLY.set(True):
         return identity(spec)
-    finally:
-        ENTRY_FILES_ONLY.reset(token)
 
 
 def align_outputs(stored: Identity, stored_spec: Spec, today: Identity, spec: Spec) -> Identity:

@@ -27,11 +27,8 @@ _cache: contextvars.ContextVar[_Cache | None] = contextvars.ContextVar("drawings
 def reuse_drawings(folder: Path, version: str) -> Iterator[None]:
     """Keep this block's plots, and no others, in ``folder``; ``version`` names the drawing code."""
     cache = _Cache(folder, version)
-    token = _cache.set(cache)
-    try:
+    with _cache.set(cache):
         yield
-    finally:
-        _cache.reset(token)
     for path in set(folder.glob("*")) - cache.used:
         path.unlink()
 

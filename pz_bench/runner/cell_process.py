@@ -7,8 +7,6 @@ writing this cell, 76 trained with ranks or engines and to be evaluated by a pro
 77 the disk is full, 130 interrupted; anything else is a crash.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import json
@@ -265,12 +263,8 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     if not (is_asked and settings.verdict_episodes):  # the cell has its own evaluation
         settings = settings.model_copy(update={"verdict_episodes": 0})
     # The leaderboard has the curves, so a run that is not kept whole needs no plots of its own.
-    before = draws_plots.set(keeps_checkpoints(spec))
-    try:
-        with meter_training(folder), storing_cpu_time(folder):
-            train_both(add_default_engine(settings), run, on_progress=on_step)
-    finally:
-        draws_plots.reset(before)
+    with draws_plots.set(keeps_checkpoints(spec)), meter_training(folder), storing_cpu_time(folder):
+        train_both(add_default_engine(settings), run, on_progress=on_step)
     last = checkpoint.steps_in(run / "checkpoints")[0]
     best = checkpoint.best(run / "checkpoints") or last
     if best != last and (faults := checkpoint.problems(best)):

@@ -1,11 +1,11 @@
 """The names of a store's files, and the JSON in them with its format version."""
 
-import contextlib
 import contextvars
 import json
 import shlex
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -60,14 +60,9 @@ def free_bytes(runs: Path) -> int:
     return shutil.disk_usage(next(up for up in (path, *path.parents) if up.exists())).free
 
 
-@contextlib.contextmanager
-def reuse_parsed_files() -> Iterator[None]:
+def reuse_parsed_files() -> AbstractContextManager[object]:
     """Let ``parse_file`` parse the same bytes only once. The block must not change its results."""
-    token = _parsed.set({})
-    try:
-        yield
-    finally:
-        _parsed.reset(token)
+    return _parsed.set({})
 
 
 def parse_file[Parsed](path: Path, parse: Callable[[Path, bytes], Parsed]) -> Parsed:

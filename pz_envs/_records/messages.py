@@ -57,8 +57,7 @@ def parse_nested(value: Any, column: str) -> Any:
     # NumPy leaves out the commas, and Python would join the texts into one.
     literal = _QUOTED.sub(lambda match: match[1] + "," * bool(match[2]), value.strip())
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # about unknown escapes
+        with warnings.catch_warnings(action="ignore"):  # about unknown escapes
             return parse_json(json.dumps(ast.literal_eval(literal)))
     except ValueError, SyntaxError, TypeError, MemoryError, RecursionError:
         raise RowError(problem) from None

@@ -163,8 +163,7 @@ class SurveyCommands(AdmissibleCommands):
     def _walk(self) -> tuple[AdmissibleCommands, list[tuple[Any, str]]]:
         """Play the walkthrough on a new engine and return it with each state and its command."""
         old = self._frotz
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+        with warnings.catch_warnings(action="ignore"):
             frotz = type(old)(old.story_file.decode(), seed=old.bindings["seed"])
         frotz._bindings, frotz.act_gen = old.bindings, old.act_gen
         walker = AdmissibleCommands(frotz, story_md5=self._md5, mode="exact")

@@ -75,8 +75,7 @@ class Screening:
     def __init__(
         self, engine: Callable[..., Any], path: str, templates: Sequence[Template], identity: str
     ) -> None:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+        with warnings.catch_warnings(action="ignore"):
             self._frotz = frotz = engine(path, seed=_SEED)
         frotz.reset()
         for _ in range(_MOST_KEYS):

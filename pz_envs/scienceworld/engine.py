@@ -57,7 +57,7 @@ class Jvm(JavaProcess):
 
 _SHARED = SharedProcess(Jvm)
 lease, release = _SHARED.lease, _SHARED.release
-java_path, engine_jar, missing_engine = _ENGINE.java, _ENGINE.jar, _ENGINE.missing
+java_path, missing_engine = _ENGINE.java, _ENGINE.missing
 
 
 def _singleton(connection: Connection, name: str) -> Any:

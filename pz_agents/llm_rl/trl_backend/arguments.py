@@ -1,7 +1,5 @@
 """Translates a run's settings to TRL's arguments, and refuses those that cannot be followed."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

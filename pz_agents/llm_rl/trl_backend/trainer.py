@@ -5,8 +5,6 @@ plays its share of the tasks. The run's process then keeps the store, the reward
 and the algorithm's state, and a copy of the model in the host's memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ Torch emulates a type that the CPU has no instructions for, several times slower
 Activations and the KV cache keep the weights' type, as in transformers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -8,8 +8,6 @@ system role, or leaves the system message out, its text joins the next user mess
 A template that would take a part of such a tag for a switch does not see the tags in a prompt.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -8,8 +8,6 @@ the weights' type. The folder's own generation settings (top-p, repetition penal
 On a CPU, Llama and Qwen networks go through pz's own sampler (``_cpu``), with the same noise.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager

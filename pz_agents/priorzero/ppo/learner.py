@@ -6,8 +6,6 @@ gamma = lambda = 1 and one turn per episode, every token's advantage is the rewa
 critic's value, normalised over the rollout.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial

@@ -9,8 +9,6 @@ vocabulary, so the model learns to write commands without a list. The learner, i
 engines are those of ``prior_trainer.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from pathlib import Path

@@ -6,6 +6,7 @@ run's last one. The search with the model takes over if it clearly leads on that
 """
 
 import contextlib
+import shutil
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -35,7 +36,6 @@ from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout.evaluate import evaluate
 from pz_agents.runtime import Runtime
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 
@@ -213,4 +213,4 @@ class Student:
         if self.state.is_taught:
             self.prior_trainer.save(folder)
         elif self._inherited:
-            clone_tree(self._inherited, folder / FOLDER / "model")
+            shutil.copytree(self._inherited, folder / FOLDER / "model", dirs_exist_ok=True)
