@@ -77,29 +77,10 @@ def parse_matrix(values: Mapping[str, Any], overrides: Overrides, source: str) -
     own = {key: value for key, value in values.items() if key != "include"}
     for override in spelled:
         own = apply_override(own, override)
-    matrix = _drop_stale_copies(parse_settings(Matrix, own, source))
+    matrix = parse_settings(Matrix, own, source)
     if "include" in values:
         return include_matrix(matrix, load_matrix(_SMALL_GRID, shared))
     return matrix
-
-
-def _drop_stale_copies(matrix: Matrix) -> Matrix:
-    """Return a matrix without the copies that repeat no row, unless it has only copies."""
-    originals = [row for row in matrix.rows if not row.is_copy]
-    rows = []
-    for number, row in enumerate(matrix.rows):
-        if row.is_copy and originals and not any(_repeats(row, other) for other in originals):
-            warn_once(f"{matrix.name}: rows.{number} is left out, since it repeats no other row")
-        else:
-            rows.append(row)
-    return matrix.model_copy(update={"rows": tuple(rows)})
-
-
-def _repeats(row: Row, original: Row) -> bool:
-    """Return whether ``original`` has every training of ``row``."""
-    may_differ = {"algorithms", "tests", "players", "is_copy"}
-    has_settings = row.model_dump(exclude=may_differ) == original.model_dump(exclude=may_differ)
-    return has_settings and set(row.algorithms) <= set(original.algorithms)
 
 
 def _drop_small_grid(values: Mapping[str, Any], source: str) -> Mapping[str, Any]:

@@ -116,9 +116,6 @@ class Row(SeededSettings):
     skip_adjust: bool = False
     """No entry of `adjust` changes this row."""
 
-    is_copy: bool = False
-    """This row repeats another to give it `tests`, and is left out once their settings differ."""
-
     included: bool = False
     """Set in the rows that `include: small-grid` adds. They are measured first. `-a`, `-e` and
     `--model` leave them out, and so does a `--set` for all rows, but for seeds and episodes."""

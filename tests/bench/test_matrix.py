@@ -287,39 +287,6 @@ def test_all_episodes_of_what_is_not_here_stop_no_plan(tmp_path, monkeypatch):
     assert cells(tmp_path, aime, "episodes=all")
 
 
-def list_test_episodes(rows):
-    return [test.episodes for row in rows for test in row.tests]
-
-
-@pytest.mark.parametrize(
-    ("overrides", "episodes"),
-    [
-        (["rows.2.episodes=3"], [134, 50]),
-        (["rows.0.train.steps=3"], [50]),
-        (["rows.0.algorithms=[random]"], [50]),
-        (["rows.20.seeds=[1]"], [134]),
-        (["train.steps=3", "seeds=[1]"], [134, 50]),
-        (["rows.0.episodes=3", "rows.21.episodes=3"], [134, 50]),
-    ],
-)
-def test_overridden_row_loses_its_copy(overrides, episodes):
-    rows = load_matrix("from-rewards", overrides).rows
-    assert list_test_episodes(rows) == episodes
-    assert rows[20].players[1].agent_kwargs == {"choose": True}
-
-
-def test_edited_row_loses_its_copy():
-    values = load_matrix("from-rewards").model_dump(mode="json", exclude_unset=True)
-    values["rows"][0]["train"]["steps"] = 3
-    assert list_test_episodes(load_matrix(values).rows) == [50]
-
-
-def test_copy_stays_alone_and_in_any_order():
-    values = load_matrix("from-rewards").model_dump(mode="json", exclude_unset=True)
-    for rows in (values["rows"][::-1], values["rows"][21:22]):
-        assert len(load_matrix(values | {"rows": rows}).rows) == len(rows)
-
-
 def test_tasks_leave_tests_out(caplog):
     row = {"algorithms": ["drrn"], "environments": ["pz/NumberLine-v0"], "train": {"steps": 1}}
     row["tests"] = [{"environments": ["pz/Sokoban-v0"], "episodes": 1}]
