@@ -12,7 +12,7 @@ answer: >-
   {zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct @ DAPO-Math} %, the larger
   {zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct @ DAPO-Math} %, and the most frequent answer
   {most frequent answer @ DAPO-Math} %.
-seeds: [0] # decoding is greedy
+seeds: [81] # decoding is greedy
 controls: [most frequent answer]
 published:
   - system: SmolLM2-1.7B-Instruct, zero-shot
@@ -44,7 +44,7 @@ rows:
   - algorithms: [zeroshot]
     models: [HuggingFaceTB/SmolLM2-360M-Instruct, HuggingFaceTB/SmolLM2-1.7B-Instruct]
     environments: [pz/DAPOMath-v0, pz/GSM8K-v0, pz/MATH500-v0]
-    agent_kwargs: {template: native, temperature: 0, max_new_tokens: 256}
+    agent_kwargs: {temperature: 0, max_new_tokens: 256}
   # These answers are right in 13 of 300, 40 of 1,319 and 19 of 500 problems.
   - &control
     label: most frequent answer
@@ -54,6 +54,6 @@ rows:
   - {<<: *control, models: ["scripted:<answer>5</answer>"], environments: [pz/GSM8K-v0]}
   - {<<: *control, models: ["scripted:<answer>3</answer>"], environments: [pz/MATH500-v0]}
 adjust:
-  - {env: pz/DAPOMath-v0, label: DAPO-Math, episodes: 100}
+  - {env: pz/DAPOMath-v0, label: DAPO-Math, episodes: 64}
   - {env: pz/GSM8K-v0, label: GSM8K, episodes: 200}
-  - {env: pz/MATH500-v0, label: MATH-500, episodes: 120}
+  - {env: pz/MATH500-v0, label: MATH-500, episodes: 64}
