@@ -43,6 +43,13 @@ def test_costs_stand_beside_the_score(make_cell):
     assert "95 CPU-s" in page
 
 
+def test_costs_close_the_brackets_of_an_unranked_score(make_cell):
+    part = replace(make_cell("unizero", LINE, [1, 0]), training_cpu_seconds=95.2)
+    table = TableLayout(title="T", columns=[LINE], training=True)
+    board = report.build([part, make_cell("drrn", LINE, [1, 0, 1, 1])], "s", tables=[table])
+    assert "| unizero | (50.0) |" in report.to_markdown(board)
+
+
 def test_cpu_time_adds_children_and_resumed_trainings(tmp_path):
     spec = CellSpec(algorithm="random", env=LINE)
     folder = store.create_cell(tmp_path, spec, identity(spec))

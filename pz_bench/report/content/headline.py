@@ -35,6 +35,7 @@ from pz_bench.texttable import (
     label,
     number_range,
     percent,
+    split_interval,
 )
 
 HIGHEST = "highest published"
@@ -132,8 +133,8 @@ def details_section(board: Leaderboard, columns: Sequence[Environment] | None = 
             details = ", ".join(_list_details(board, column, score))
             training = _describe_training(score) * ((row.label, column.name) in with_training)
             if score.episodes and (details or training):
-                value = score_cell(row, column).text.partition(" [")[0] * bool(with_training)
-                texts = (row.name, value, details, training)
+                value, _, closing = split_interval(score_cell(row, column))
+                texts = (row.name, (value + closing) * bool(with_training), details, training)
                 lines.append((label(column.heading), *map(Cell, texts)))
     heads = ("Environment", name_heading(board.rows), "Score", "Details", "Training")
     filled = [index for index in range(len(heads)) if any(line[index].text for line in lines)]
