@@ -3,7 +3,7 @@
     python tools/pictures.py [SUITE]      # viewer-dark.png, from a committed store
     python tools/pictures.py --run RUN    # priorzero.png, one turn of the run's replay
 
-priorzero.png is of PriorZero in the Sokoban of the matrix `from-rewards`, with seed 31.
+priorzero.png is of a run in Sokoban, 6 x 6 with one box.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ summaries:
         **A pretrained model.** Taught by a linear policy [with hindsight labels](docs/algorithms/warm-start.md#lessons), SmolLM2-135M wins {SmolLM2 taught @ ALFWorld unseen} % with templated goals and no list; untaught, {SmolLM2 untaught @ ALFWorld unseen} % of the first 50 games.
 
         **Search.** Planning in pz's text world model wins {planner @ Sokoban 6×6} % of new one-box 6×6 rooms in Sokoban, where it was tuned. The same run
-        wins {blind, 256 @ Sokoban 6×6} % with a longer blind search, and {no search @ Sokoban 6×6} % with none. UniZero's latent model wins {latent model @ Sokoban 6×6} %.
+        wins {blind, 256 @ Sokoban 6×6} % with a longer blind search, and {no search @ Sokoban 6×6} % with none. UniZero wins {unizero @ Sokoban 6×6} %.
 
   - suite: attempts
     page: docs/algorithms/attempts.md
@@ -99,15 +99,15 @@ questions:
     game: ALFWorld's unseen games
     row: planner
     column: ALFWorld unseen
-    not_controls: [no search, "SmolLM2's teacher", "SmolLM2's run"]
+    not_controls: ["SmolLM2's teacher"]
     answer: Yes. Its warm start earns the whole score.
   - suite: from-rewards
     question: Can the planner teach SmolLM2-135M without demonstrations?
     game: ALFWorld's unseen games
     row: SmolLM2 taught
     column: ALFWorld unseen
-    not_controls: [no search, warm start alone, "SmolLM2's run"]
-    answer: Yes, in about half a CPU-hour. It writes its own commands, and won none of 50 games before. It stays far below its teacher.
+    not_controls: [warm start alone]
+    answer: Yes, in about 15 CPU-minutes. It writes its own commands, and won none of 50 games before. It stays far below its teacher, and seeds differ widely.
   - suite: models
     question: Does the planner keep what SmolLM2-135M knows?
     game: Crates, with new words
@@ -125,7 +125,8 @@ questions:
     game: Sokoban in new rooms
     row: MCTS, 256
     column: Sokoban 6×6
-    not_controls: ["MCTS, 4", "MCTS, 16", "MCTS, 64", "MCTS, 256"]
+    not_controls: ["MCTS, 16", "MCTS, 256"]
+    controls: {planner: best-first search}
     answer: Yes, against no search, in the world model of text. Best-first search does as well, and blind search nearly so.
   - suite: grid
     question: Which method learns what?

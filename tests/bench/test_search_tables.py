@@ -74,10 +74,11 @@ def test_by_success_drops_partial_credit(make_cell, tmp_path, by_success, value)
     assert bool(find_side(tmp_path, "random", "s").cells[0].metric) == bool(by_success)
 
 
+@pytest.mark.slow
 def test_from_rewards_trains_on_no_scored_split():
-    rows = [row for row in load_matrix("from-rewards").rows if "split" in row.env_kwargs]
-    rows = [row for row in rows if row.algorithms != ("webshop-rule",)]
-    splits = {(row.env_kwargs["split"], row.train["env_kwargs"].get("split")) for row in rows}
+    cells = [cell for cell in expand(load_matrix("from-rewards", ["seeds=[81]"])) if cell.trains]
+    pairs = [(cell.env_kwargs, training_settings(cell).env_kwargs) for cell in cells]
+    splits = {(scored["split"], own.get("split")) for scored, own in pairs if "split" in scored}
     assert splits == {("valid_unseen", None), ("product_test", "product_train")}
 
 
@@ -109,10 +110,10 @@ def test_added_model_meets_no_row_without_a_language_model(monkeypatch):
 
 @pytest.mark.slow
 def test_from_rewards_trains_once_as_the_command_line_does():
-    matrix = load_matrix("from-rewards", ["seeds=[31]"])
-    cells = expand(matrix.model_copy(update={"rows": matrix.rows[4:5]}))
+    matrix = load_matrix("from-rewards", ["seeds=[81]"])
+    cells = expand(matrix.model_copy(update={"rows": matrix.rows[-1:]}))
     (cell,) = (cell for cell in cells if cell.algorithm == "planner" and cell.trains)
-    values = {"algorithm": "planner", "seed": 31}
+    values = {"algorithm": "planner", "seed": 81}
     values |= {"env": "pz/Sokoban-v0", "env_kwargs": cell.env_kwargs, "max_turns": 15}
     assert training_settings(cell).identity() == settings_of(values).identity()
 
