@@ -7,21 +7,19 @@ YAML is read as PyYAML reads it, with four differences: ``1e-4`` is a number, ``
 is text, and a key such as ``on`` or ``no`` is text.
 """
 
-import functools
 import itertools
 import json
 import re
 import tomllib
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+import yaml
 
 from pz_envs._records.json_text import make_object
 from pz_envs._records.text import check_characters, decode_text
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError
-
-if TYPE_CHECKING:
-    import yaml
 
 SUFFIXES = (".yaml", ".yml", ".toml", ".json")
 """The suffixes of settings files, in lower case."""
@@ -33,26 +31,19 @@ MAX_DEPTH = 32
 _TOO_DEEP = f"lists and sections are nested more than {MAX_DEPTH} deep"
 _TOO_LARGE = f"is larger than {MAX_BYTES:,} bytes, the limit for settings"
 _TAG = "tag:yaml.org,2002:"
+_INTEGER = re.compile(r"[-+]?[0-9]+$")
+_EXPONENT = re.compile(r"[-+]?(\d++\.?\d*+|\.\d+)[eE][-+]?\d+$")
 _DECIMAL_COMMA = re.compile(r"[-+]?\d++,\d+([eE][-+]?\d+)?")
-_LONG_DOTTED_KEY = re.compile(rf"""(?:\. *+[\w"'-]++ *+){{{2 * MAX_DEPTH}}}""")
 
 
 def read_settings_file(path: Path) -> dict[str, Any]:
-    """Return the settings in a YAML, TOML or JSON file. The suffix says which it is.
-
-    Raises:
-        ConfigError: the file is missing, malformed or past a limit.
-    """
-    suffix = path.suffix.lower()
-    if suffix not in SUFFIXES:
+    """Return the settings in a YAML, TOML or JSON file, by its suffix; else raise ConfigError."""
+    if path.suffix.lower() not in SUFFIXES:
         raise ConfigError(f"{path}: a configuration is .toml, .yaml, .yml or .json")
-    parse = {".json": _parse_json, ".toml": _parse_toml}.get(suffix, _parse_yaml)
     try:
-        values = _copy(parse(_read_text(path)))
+        values = _parse(_read_text(path), path.suffix.lower())
     except OSError as error:
         raise ConfigError(f"no configuration in {path}: {error.strerror}") from None
-    except RecursionError:
-        raise ConfigError(f"{path} cannot be read: {_TOO_DEEP}") from None
     except ValueError as error:
         raise ConfigError(f"{path} cannot be read: {shorten(str(error), 400)}") from None
     if not isinstance(values, dict):
@@ -62,19 +53,11 @@ def read_settings_file(path: Path) -> dict[str, Any]:
 
 
 def read_settings_value(text: str, source: str) -> Any:
-    """Return a value typed on the command line. It is YAML, so ``1e-4`` and ``[1, 2]`` work.
-
-    Args:
-        text: what follows the ``=``.
-        source: names the value in an error, e.g. ``--set steps=5``.
-
-    Raises:
-        ConfigError: the value is malformed or past a limit.
-    """
+    """Return a value typed after ``=``, as YAML; raise ConfigError, which names ``source``."""
     if re.fullmatch(r"[-+]?(inf|infinity|nan)", text.strip(), re.IGNORECASE):
         return float(text)
     try:
-        return _copy(_parse_yaml(text))
+        return _parse(text, ".yaml")
     except ValueError as error:
         cause = shorten(str(error).removeprefix("line 1: "), 400)
         raise ConfigError(f"{shorten(source)}: not a YAML value ({cause})") from None
@@ -116,95 +99,74 @@ def _copy(value: Any, depth: int = 0) -> Any:
     return {key: _copy(item, depth + 1) for key, item in value.items()}
 
 
-def _syntax_error(cause: str, text: str, number: int) -> ValueError:
-    """Return an error that quotes line ``number`` and names invisible characters near it."""
-    lines = text.split("\n")
+def _parse(text: str, suffix: str) -> Any:
+    try:
+        if suffix == ".json":
+            return _copy(json.loads(text, object_pairs_hook=make_object)) if text.strip() else None
+        return _copy(tomllib.loads(text) if suffix == ".toml" else yaml.load(text, _Loader))
+    except RecursionError:
+        raise ValueError(_TOO_DEEP) from None
+    except (LookupError, AttributeError, TypeError) as error:  # PyYAML on, e.g., `!!bool maybe`
+        raise ValueError(f"a value does not fit its `!!` tag ({error})") from None
+    except (tomllib.TOMLDecodeError, json.JSONDecodeError, yaml.YAMLError) as error:
+        raise ValueError(_explain_syntax(error, text.split("\n"))) from None
+
+
+def _explain_syntax(error: Exception, lines: list[str]) -> str:
+    """Return a parser's error with its line, and name invisible characters near that."""
+    if isinstance(error, tomllib.TOMLDecodeError):
+        number = error.lineno
+        cause = str(error).replace("Cannot overwrite a value", "a key is repeated")
+    elif isinstance(error, json.JSONDecodeError):
+        number, cause = error.lineno, f"line {error.lineno}: {error.msg}"
+        if error.doc[error.pos : error.pos + 1] in ("/", "#"):
+            cause += " (JSON allows no comments)"
+    elif isinstance(error, yaml.MarkedYAMLError) and error.problem_mark:
+        number = error.problem_mark.line + 1
+        cause = ", ".join(filter(None, (error.context, error.problem)))
+        cause = f"line {number}: {_TOO_DEEP if 'nesting depth' in cause else cause}"
+    else:
+        return " ".join(str(error).split())
     line = "".join(lines[number - 1 : number])
     message = f"{cause}: `{shorten(line.strip())}`" if line.strip() else cause
     if "\xa0" in "".join(lines[max(number - 2, 0) : number]):
         message += ". This line or the one before has a non-breaking space; type a plain space"
     elif "\t" in line and "any token" in cause:
         message += ". Indent with spaces, not tabs"
-    return ValueError(message)
-
-
-def _parse_toml(text: str) -> Any:
-    if _LONG_DOTTED_KEY.search(text):  # tomllib takes quadratic time over such a key
-        raise ValueError(_TOO_DEEP)
-    try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        cause = str(error).replace("Cannot overwrite a value", "a key is repeated")
-        raise _syntax_error(cause, text, error.lineno) from None
-
-
-def _parse_json(text: str) -> Any:
-    if not text.strip():
-        return None
-    try:
-        return json.loads(text, object_pairs_hook=make_object)
-    except json.JSONDecodeError as error:
-        cause = f"line {error.lineno}: {error.msg}"
-        if text[error.pos : error.pos + 1] in ("/", "#", "}", "]"):
-            cause += " (JSON allows no comments, and no comma after the last item)"
-        raise _syntax_error(cause, text, error.lineno) from None
-
-
-def _parse_yaml(text: str) -> Any:
-    import yaml
-
-    try:
-        # libyaml builds nodes by recursion in C, so the depth is checked on its events.
-        depth = 0
-        for event in yaml.parse(text, _yaml_loader()):
-            depth += isinstance(event, yaml.CollectionStartEvent)
-            depth -= isinstance(event, yaml.CollectionEndEvent)
-            if depth > MAX_DEPTH:
-                raise ValueError(_TOO_DEEP)
-        return yaml.load(text, _yaml_loader())
-    except yaml.MarkedYAMLError as error:
-        cause = ", ".join(part for part in (error.context, error.problem) if part)
-        cause = _TOO_DEEP if "nesting depth" in cause else cause  # libyaml's own limit
-        number = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise _syntax_error(f"line {number}: {cause}", text, number) from None
-    except yaml.YAMLError as error:
-        raise ValueError(" ".join(str(error).split())) from None
-    except (LookupError, AttributeError, TypeError) as error:  # PyYAML on, e.g., `!!bool maybe`
-        raise ValueError(f"a value does not fit its `!!` tag ({error})") from None
+    return message
 
 
 def _check_node(node: yaml.Node, sizes: dict[yaml.Node, int]) -> int:
     """Return a node's size with aliases written out; ``sizes`` has 0 for the nodes around it."""
-    if node in sizes:
-        if not sizes[node]:
-            raise _refuse(node, "an alias contains itself")
-        return sizes[node]
-    sizes[node] = 0
-    if isinstance(node.value, str):
+    if sizes.get(node) == 0:
+        raise _refuse(node, "an alias contains itself")
+    if isinstance(node, yaml.ScalarNode):
         _check_comma(node.value, node)
-        sizes[node] = len(node.value) + 1
-    elif node.value and isinstance(node.value[0], tuple):
-        _check_keys(node.value)
-        sizes[node] = 1 + sum(_check_node(part, sizes) for pair in node.value for part in pair)
-    else:
-        sizes[node] = 1 + sum(_check_node(item, sizes) for item in node.value)
+        return len(node.value) + 1
+    if node not in sizes:
+        sizes[node] = 0
+        parts = _check_pairs(node.value) if isinstance(node, yaml.MappingNode) else node.value
+        sizes[node] = 1 + sum(_check_node(part, sizes) for part in parts)
     if sizes[node] > MAX_BYTES:
         raise _refuse(node, f"with its aliases written out it {_TOO_LARGE}")
     return sizes[node]
 
 
-def _check_keys(pairs: list[tuple[Any, Any]]) -> None:
-    """Refuse a repeated key, and ``{rate: 0,5}``, which is ``rate: 0`` and a key ``5`` for YAML."""
+def _check_pairs(pairs: list[tuple[Any, Any]]) -> list[yaml.Node]:
+    """Return a mapping's keys and values. Refuse a repeated key, and make a key like `on` text."""
     for (_, value), (key, _) in itertools.pairwise(pairs):
         end, start = value.end_mark, key.start_mark
         if key.id == "scalar" and (end.line, end.column + 1) == (start.line, start.column):
-            _check_comma(f"{value.value},{key.value}", key)
+            _check_comma(f"{value.value},{key.value}", key)  # `{rate: 0,5}` has a key `5`
     lines: dict[str, int] = {}
     for key in (key for key, _ in pairs if key.id == "scalar" and key.value != "<<"):
         if key.value in lines:
             cause = f"the key `{shorten(key.value)}` is repeated from line {lines[key.value]}"
             raise _refuse(key, f"{cause}. Keep one of them, or start a new list item")
         lines[key.value] = key.start_mark.line + 1
+        if key.tag == _TAG + "bool" and key.value.lower() not in ("true", "false"):
+            key.tag = _TAG + "str"
+    return list(itertools.chain.from_iterable(pairs))
 
 
 def _check_comma(text: str, node: Any) -> None:
@@ -217,35 +179,20 @@ def _refuse(node: yaml.Node, cause: str) -> ValueError:
     return ValueError(f"line {node.start_mark.line + 1}: {cause}")
 
 
-@functools.cache
-def _yaml_loader() -> Any:
-    import yaml
+class _Loader(yaml.CSafeLoader):
+    def construct_document(self, node: yaml.Node) -> Any:
+        _check_node(node, {})
+        return super().construct_document(node)
 
-    class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-        def construct_document(self, node: yaml.Node) -> Any:
-            _check_node(node, {})
-            return super().construct_document(node)
-
-        def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> Any:
-            self.flatten_mapping(node)
-            for key, _ in node.value:
-                if key.tag == _TAG + "bool" and key.value.lower() not in ("true", "false"):
-                    key.tag = _TAG + "str"
-            return super().construct_mapping(node, deep)
-
-    exponent = re.compile(r"[-+]?(\d++\.?\d*+|\.\d+)[eE][-+]?\d+$")
-    Loader.add_implicit_resolver(_TAG + "float", exponent, list("-+0123456789."))
-    Loader.add_implicit_resolver(_TAG + "int", re.compile(r"[-+]?[0-9]+$"), list("-+0"))
-    Loader.add_constructor(_TAG + "int", _construct_int)
-    for kind in ("timestamp", "value"):
-        Loader.add_constructor(_TAG + kind, Loader.construct_yaml_str)
-    return Loader
+    def construct_yaml_int(self, node: yaml.ScalarNode) -> int:
+        if len(node.value) > 1000:
+            raise _refuse(node, "the number is too long")
+        is_decimal = _INTEGER.match(node.value)  # leading zeros do not make it octal
+        return int(node.value) if is_decimal else super().construct_yaml_int(node)
 
 
-def _construct_int(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> int:
-    """Return an integer; leading zeros do not make it octal."""
-    if len(node.value) > 1000:
-        raise _refuse(node, "the number is too long")
-    if re.fullmatch(r"[-+]?[0-9]+", node.value):
-        return int(node.value)
-    return loader.construct_yaml_int(node)
+_Loader.add_implicit_resolver(_TAG + "float", _EXPONENT, list("-+0123456789."))
+_Loader.add_implicit_resolver(_TAG + "int", _INTEGER, list("-+0"))
+_Loader.add_constructor(_TAG + "int", _Loader.construct_yaml_int)
+_Loader.add_constructor(_TAG + "timestamp", _Loader.yaml_constructors[_TAG + "str"])
+_Loader.add_constructor(_TAG + "value", _Loader.yaml_constructors[_TAG + "str"])
