@@ -347,7 +347,7 @@ def plan(
     from pz_agents.learner import memory
     from pz_agents.learner.workload import find_workload
     from pz_agents.llm_rl.default_engine import add_default_engine
-    from pz_agents.settings.ignored import list_ignored
+    from pz_agents.settings.report import list_ignored
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
@@ -428,7 +428,7 @@ def tune(
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.config import merge_settings
     from pz_agents.runtime import ray_runtime
-    from pz_agents.settings.given import read_config
+    from pz_agents.settings.sources import read_config
     from pz_agents.tune import TABLE, parse_draw, table
     from pz_agents.tune import tune as run_search
 

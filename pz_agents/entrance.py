@@ -15,8 +15,8 @@ from pz_agents.data.live_rows import list_data_files
 from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.runtime.deadline import start_clock
-from pz_agents.settings.given import name_objects
 from pz_agents.settings.report import describe_choices
+from pz_agents.settings.sources import name_objects
 from pz_agents.training.steps import OnProgress
 from pz_agents.training.verdict import PolicyPath
 from pz_envs._file_journal import record_files

@@ -76,7 +76,7 @@ def choose_settings(
         ConfigError: a setting does not exist or has a wrong value.
     """
     from pz_agents.settings import resolve
-    from pz_agents.settings.earlier_runs import change_settings, read_settings
+    from pz_agents.settings.sources import change_settings, read_settings
     from pz_agents.training import checkpoint
     from pz_agents.training.ending import read_ending
     from pz_agents.training.resuming import keep_stored_values
@@ -107,7 +107,7 @@ def _has_other_trainer(saved: Any, settings: Any) -> bool:
 
 def names_no_tasks(options: Mapping[str, Any]) -> bool:
     """Return whether the options of ``train`` leave the tasks to the run's ``config.json``."""
-    from pz_agents.settings.earlier_runs import names_tasks
+    from pz_agents.settings.sources import names_tasks
 
     if any(options.get(name) for name in ("config", "from_run", "env", "data")):
         return False
@@ -117,7 +117,7 @@ def names_no_tasks(options: Mapping[str, Any]) -> bool:
 
 def _read_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return all that the user set, in ``--config`` and on the command line."""
-    from pz_agents.settings.given import read_config
+    from pz_agents.settings.sources import read_config
 
     flags = {name: options[name] for name in _OPTIONS if options.get(name) is not None}
     named = options.get("env") or ()

@@ -4,12 +4,13 @@ import contextlib
 import difflib
 import functools
 import tomllib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import pydantic
+from pydantic.fields import FieldInfo
 
 from pz_agents.config.files import MAX_DEPTH, shorten
 from pz_envs.errors import ConfigError
@@ -72,10 +73,6 @@ def _is_list(annotation: Any) -> bool:
     return get_origin(annotation) in (list, Sequence) or get_args(annotation)[1:] == (...,)
 
 
-def _is_scalar(annotation: Any) -> bool:
-    return any(member in (int, float, bool) for member in _union_members(annotation))
-
-
 def _union_members(annotation: Any) -> list[Any]:
     """Return the types that an annotation allows, None left out."""
     if get_origin(annotation) is Annotated:
@@ -98,17 +95,7 @@ EpisodeCount = Annotated[int | Literal["all"], pydantic.PlainValidator(_check_ep
 def parse_settings[AnySettings: Settings](
     kind: type[AnySettings], values: Mapping[str, Any], source: str, context: Any = None
 ) -> AnySettings:
-    """Check ``values`` against ``kind``.
-
-    Args:
-        kind: the settings model.
-        values: what was read.
-        source: where from, for the message (a path, or ``"--set"``).
-        context: for the validators of ``kind``.
-
-    Raises:
-        ConfigError: one line a problem, each with its path, value and what is allowed.
-    """
+    """Check ``values`` against ``kind``; raise ConfigError, which begins with ``source``."""
     try:
         return kind.model_validate(dict(values), context=context)
     except pydantic.ValidationError as error:
@@ -117,20 +104,14 @@ def parse_settings[AnySettings: Settings](
         parents = {p["loc"][:length] for p in problems for length in range(len(p["loc"]))}
         problems = [p for p in problems if p["type"] != "too_short" or p["loc"] not in parents]
         shown = problems[:_MAX_PROBLEMS_SHOWN]
-        lines = [_explain(kind, p, values, lists_keys=p is shown[-1]) for p in shown]
+        lines = [_explain(kind, p, values, p is shown[-1]) for p in shown]
         if len(problems) > len(lines):
             lines.append(f"and {len(problems) - len(lines)} more problems")
         raise ConfigError(f"{source}: " + "; ".join(lines)) from None
 
 
 def set_nested(values: dict[str, Any], key: str, value: Any) -> None:
-    """Set the dotted ``key`` in nested dictionaries, which are made where they are missing.
-
-    A dictionary is merged into one that is there.
-
-    Raises:
-        ConfigError: a single value is in the way, or the key is nested too deeply.
-    """
+    """Set the dotted ``key``, merging dictionaries; raise ConfigError if a value is in the way."""
     *parents, last = key.split(".")
     if len(parents) >= MAX_DEPTH:
         raise ConfigError(f"the key is nested more than {MAX_DEPTH} deep")
@@ -153,15 +134,7 @@ def merge_settings(under: Mapping[str, Any], over: Mapping[str, Any]) -> dict[st
 
 
 def new_place(kind: type[Settings], name: str) -> str:
-    """Return where the setting is that another tool calls ``name``, to go on behind that name.
-
-    Args:
-        kind: the settings of a training run; others have no such names.
-        name: what was typed, in any case.
-
-    Returns:
-        E.g. `` of PriorZero's: here it is `steps` ``; empty where nothing is known of the name.
-    """
+    """Return the words to put behind another tool's ``name`` of a training setting; else empty."""
     if "steps" not in kind.model_fields:
         return ""
     for tool, names in old_names().items():
@@ -176,30 +149,16 @@ def new_place(kind: type[Settings], name: str) -> str:
 
 
 @functools.cache
-def _names() -> Mapping[str, Any]:
-    """Return ``old_names.toml``; its head says how to read it."""
-    return tomllib.loads(Path(__file__).with_name("old_names.toml").read_text("utf-8"))
-
-
-def old_names() -> Mapping[str, Mapping[str, list[str]]]:
-    """Return names of settings in other tools: tool to name to places here."""
-    return {tool: names for tool, names in _names().items() if tool != "accepted"}
-
-
-def accepted_names(algorithm: str) -> Mapping[str, str]:
-    """Return another tool's names that an algorithm takes as settings, each with its own name."""
-    names: Mapping[str, str] = _names()["accepted"].get(algorithm, {})
-    return names
+def old_names(section: str = "tools") -> Mapping[str, Mapping[str, Any]]:
+    """Return a section of ``old_names.toml``; its head says how to read it."""
+    text = Path(__file__).with_name("old_names.toml").read_text("utf-8")
+    return dict(tomllib.loads(text)[section])
 
 
 def accept_names(algorithm: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return ``values`` with each of the ``accepted_names`` replaced by the setting's own.
-
-    Raises:
-        ConfigError: a setting has two different values under its two names.
-    """
+    """Return ``values`` with our names in place of another tool's that ``algorithm`` accepts."""
     renamed = dict(values)
-    for name, setting in accepted_names(algorithm).items():
+    for name, setting in old_names("accepted").get(algorithm, {}).items():
         if name in renamed and renamed.setdefault(setting, values[name]) != renamed.pop(name):
             raise ConfigError(
                 f"`{name}` and `{setting}` ({renamed[setting]!r}) are one setting and differ; "
@@ -208,58 +167,45 @@ def accept_names(algorithm: str, values: Mapping[str, Any]) -> dict[str, Any]:
     return renamed
 
 
+@functools.lru_cache(maxsize=256)
+def list_fields(kind: type[pydantic.BaseModel], prefix: str = "") -> Mapping[str, FieldInfo]:
+    """Return every setting of ``kind`` and of its sections, by its dotted name."""
+    fields = {}
+    for name, field in kind.model_fields.items():
+        fields[prefix + name] = field
+        if (inner := _model_in(field.annotation)) and name not in prefix.split("."):
+            fields |= list_fields(inner, f"{prefix}{name}.")
+    return fields
+
+
 def has_place(kind: type[pydantic.BaseModel], place: str) -> bool:
     """Return whether ``kind`` has the dotted ``place``; any key of a plain mapping counts."""
-    first, _, rest = place.partition(".")
-    if first not in kind.model_fields:
-        return False
-    inner = _model_in(kind.model_fields[first].annotation)
-    return not rest or inner is None or has_place(inner, rest)
+    fields = list_fields(kind)
+    parent = fields.get(place.rpartition(".")[0])
+    return place in fields or (parent is not None and not _model_in(parent.annotation))
 
 
-def nest_model(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return ``values`` with `model` moved to `language.model`, if ``kind`` has that setting."""
-    values = dict(values)
-    if "model" not in values or not has_place(kind, "language.model"):
-        return values
-    return merge_settings(values, {"language": {"model": values.pop("model")}})
-
-
-def convert_scalars(kind: type[pydantic.BaseModel], values: Mapping[str, Any]) -> dict[str, Any]:
+def convert_scalars(kind: Any, values: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``values`` with ``"12"``, ``12.0`` and ``"no"`` converted as validation will."""
     read = dict(values)
     for name in values.keys() & kind.model_fields.keys():
-        value = values[name]
-        annotation: Any = kind.model_fields[name].annotation
-        if isinstance(value, Mapping) and (inner := _model_in(annotation)):
+        value, field = values[name], kind.model_fields[name]
+        is_scalar = any(member in (int, float, bool) for member in _union_members(field.annotation))
+        if isinstance(value, Mapping) and (inner := _model_in(field.annotation)):
             read[name] = convert_scalars(inner, value)
-        elif isinstance(value, str | float) and _is_scalar(annotation):
+        elif isinstance(value, str | float) and is_scalar:
             with contextlib.suppress(pydantic.ValidationError):  # validation names the setting
-                read[name] = pydantic.TypeAdapter(annotation).validate_python(value)
+                read[name] = pydantic.TypeAdapter(field.annotation).validate_python(value)
     return read
 
 
-def _explain(
-    kind: type[Settings], problem: Any, values: Mapping[str, Any], *, lists_keys: bool
-) -> str:
-    path = shorten(".".join(str(part) for part in problem["loc"]))
+def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any], is_last: bool) -> str:
+    location, value = [shorten(str(part)) for part in problem["loc"]], problem["input"]
+    path, hint = shorten(".".join(location)), ""
     if problem["type"] == "extra_forbidden":
-        *section, key = problem["loc"]
-        if place := new_place(kind, str(key)):
-            return f"unknown key `{path}`{place}"
-        places = dict.fromkeys(_dotted_keys(kind), "") | dict(kind._keys_in_mappings(values))
-        is_nested = any(place.rpartition(".")[2] == key for place in places)
-        if not (section or is_nested) and (reason := kind._explain_foreign_key(str(key), values)):
-            return f"unknown key `{path}`: {reason}"
-        inner = _find_section(kind, section)
-        hint = _suggest_key(shorten(str(key)), section, inner, places)
-        known = f" Known: {', '.join(inner.model_fields)}" if lists_keys else ""
-        return f"unknown key `{path}`.{hint}{known}".removesuffix(".")
+        return f"unknown key `{path}`{_suggest_key(kind, location, values, is_last)}"
     if problem["type"] == "missing":
         return f"`{path}` is missing; give it a value"
-    said = problem["msg"].removeprefix("Value error, ")
-    value = problem["input"]
-    hint = ""
     if problem["type"] in ("string_type", "literal_error") and isinstance(value, bool):
         hint = ". YAML reads yes, no, on, off, true and false as switches; put text in quotes"
     elif problem["type"] == "string_type" and isinstance(value, int | float):
@@ -267,50 +213,38 @@ def _explain(
     elif problem["type"] == "literal_error" and isinstance(value, Mapping):
         top_level = sorted(value.keys() & kind.model_fields.keys())
         hint = f". Here `{top_level[0]}` is a setting at the top level" if top_level else ""
+    said = problem["msg"].removeprefix("Value error, ")
     return f"`{path}`: {said} (got {shorten(repr(value), 200)}){hint}"
 
 
-def _suggest_key(key: str, section: Sequence[Any], kind: Any, places: Mapping[str, str]) -> str:
-    """Return `` Did you mean `x`?`` for an unknown key in ``section``, whose class is ``kind``.
-
-    ``places`` are all dotted keys, each with a remark. A key in the wrong section is sent to the
-    right one before a similar name is suggested. Of equal names, the nearest comes first.
-    """
-    prefix = "".join(f"{part}." for part in section if isinstance(part, str))
-    local = [*kind.model_fields, *getattr(kind, "replaced_names", ())]
-    local += accepted_names(getattr(kind, "own_algorithm", ""))
-    paths = sorted(places, key=lambda path: (not path.startswith(prefix), path.count(".")))
+def _suggest_key(kind: Any, location: list[str], values: Mapping[str, Any], is_last: bool) -> str:
+    """Return what to say behind an unknown key. Of equal names, the nearest is suggested."""
+    *above, key = location
+    if place := new_place(kind, key):
+        return place
+    places = dict.fromkeys(list_fields(kind), "") | dict(kind._keys_in_mappings(values))
+    prefix = ""
+    for part in above:  # pydantic also names positions and types
+        prefix += f"{part}." if prefix + part in places else ""
+    local = [path.removeprefix(prefix) for path in places if path.rpartition(".")[0] == prefix[:-1]]
+    known = f" Known: {', '.join(local)}" if is_last else ""
+    if not above:
+        local += getattr(kind, "replaced_names", ())
+        local += old_names("accepted").get(getattr(kind, "own_algorithm", ""), ())
     by_name = {name: name for name in local}
-    for path in paths:
+    for path in sorted(places, key=lambda path: (not path.startswith(prefix), path.count("."))):
         by_name.setdefault(path.rpartition(".")[2], path)
+    if not (above or key in by_name) and (reason := kind._explain_foreign_key(key, values)):
+        return f": {reason}"
     name = key.lower().replace("-", "_").rpartition(".")[2]
     # Other sections have many names, so one of them must be closer to count.
     for names, cutoff in ((by_name, 1.0), (local, 0.8), (by_name, 0.85), (local, 0.6)):
         if nearest := difflib.get_close_matches(name, names, n=1, cutoff=cutoff):
-            break
-    else:
-        return ""
-    path = by_name[nearest[0]]
-    is_top_level = prefix and "." not in path and path not in local
-    remark = "at the top level" if is_top_level else places.get(path)
-    return f" Did you mean `{path}`" + (f" ({remark})?" if remark else "?")
-
-
-def _dotted_keys(kind: type[pydantic.BaseModel], prefix: str = "") -> Iterator[str]:
-    """Yield the dotted name of every setting of ``kind`` and of its sections."""
-    for name, field in kind.model_fields.items():
-        yield prefix + name
-        inner = _model_in(field.annotation)
-        if inner is not None and name not in prefix.split("."):
-            yield from _dotted_keys(inner, f"{prefix}{name}.")
-
-
-def _find_section(kind: Any, path: Iterable[int | str]) -> Any:
-    """Return the model at ``path``, in which pydantic also names positions and types."""
-    for part in path:
-        if part in kind.model_fields:
-            kind = _model_in(kind.model_fields[part].annotation) or kind
-    return kind
+            path = by_name[nearest[0]]
+            is_top_level = prefix and "." not in path and path not in local
+            remark = "at the top level" if is_top_level else places.get(path)
+            return f". Did you mean `{path}`" + (f" ({remark})?" if remark else "?") + known
+    return f".{known}" if known else ""
 
 
 def _model_in(annotation: Any) -> Any:

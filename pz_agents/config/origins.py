@@ -61,7 +61,7 @@ class Source(NamedTuple):
 
 
 class Merged(NamedTuple):
-    """Settings that are not validated yet, and the origin of each."""
+    """Settings that are not validated yet, and the origin of each, as far as it is known."""
 
     values: dict[str, Any]
     origins: Origins
@@ -91,13 +91,13 @@ def flatten_settings(
             yield (*above, str(key)), value
 
 
-def find_origin(origins: Origins, path: SettingPath) -> Origin | None:
+def find_origin(origins: Origins, path: SettingPath, default: Origin = DEFAULT) -> Origin:
     """Return the origin of a setting. A section is the user's if one of its settings is."""
     inside = [origin for known, origin in origins.items() if known[: len(path)] == path]
     if inside:
         return max(inside, key=lambda origin: origin.kind == "user")
     above = (path[:length] for length in reversed(range(len(path))))
-    return next((origins[known] for known in above if known in origins), None)
+    return next((origins[known] for known in above if known in origins), default)
 
 
 def replace_origins(origins: Origins, new: Origins) -> Origins:

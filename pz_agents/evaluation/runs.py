@@ -133,7 +133,7 @@ def _open_settings(policy: Policy) -> Iterator[Any]:
 
     That runs the files that they name, so these must be the user's.
     """
-    from pz_agents.settings.earlier_runs import read_settings
+    from pz_agents.settings.sources import read_settings
 
     folder = find_run_folder(policy.name)
     stored = read_json(folder / "config.json")

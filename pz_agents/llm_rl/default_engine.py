@@ -19,7 +19,7 @@ from pz_agents.config.origins import ABSENT, DEFAULT, MACHINE
 from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
-from pz_agents.settings.layouts import COUNTS, ENGINE_SHARES, PLACEMENT, fits_vllm
+from pz_agents.settings.rules.gpus import COUNTS, ENGINE_SHARES, PLACEMENT, fits_vllm
 from pz_agents.training.settings import RunSettings, TrainSettings, change_values
 from pz_envs.errors import PzError
 

@@ -15,7 +15,7 @@ from pz_agents.llm_rl.run_state import RunState
 from pz_agents.prompting.reflect_retry import RetryOptions
 from pz_agents.rollout import RolloutContext, Task
 from pz_agents.rollout.programs import Program
-from pz_agents.settings.games import Games, find_obstacle, list_games
+from pz_agents.settings.games import find_obstacle, list_games
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Trajectory
 from pz_envs._records.splits import warn_once
@@ -31,8 +31,7 @@ def check_returns(settings: TrainSettings, *, plays: bool = True) -> bool:
     """
     obstacle: str | None = settings.origin_of("return_to_states").reason
     if settings.return_to_states:
-        games = list_games(settings.env, settings.env_kwargs, settings.envs, is_search=False)
-        games = Games() if settings.datasets else games
+        games = list_games(dict(settings))
         obstacle = find_obstacle(settings.algorithm, settings.agent, games, probes=plays)
     if obstacle:
         warn_once(f"training does not return to states (`return_to_states`): {obstacle}")

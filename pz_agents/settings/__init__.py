@@ -13,11 +13,10 @@ from typing import Any
 from pz_agents.config.origins import USER, Source
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.settings.draft import Draft
-from pz_agents.settings.earlier_runs import read_start
-from pz_agents.settings.given import name_objects
 from pz_agents.settings.method import choose_method
 from pz_agents.settings.presets import list_presets
 from pz_agents.settings.rules import list_rules
+from pz_agents.settings.sources import name_objects, read_start
 
 
 def resolve(
@@ -39,13 +38,13 @@ def resolve(
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
     kind, given, selection = choose_method(name_objects(given), from_run)
-    run = Draft(kind, source, record)
     presets = list_presets(given, kind.own_algorithm or given["algorithm"])
     start = read_start(from_run, given, kind) if from_run else ()
-    for values in (*presets, *start, Source(USER, given), *selection):
-        run.set(values)
-    run.check_tasks()
-    run.set_defaults()
-    for rule in list_rules(run):
-        run.apply(rule)
-    return run.validate()
+    run = Draft(kind, (*presets, *start, Source(USER, given), *selection), record)
+    try:
+        for rule in list_rules(run):
+            run.apply(rule)
+    except TypeError, ValueError, LookupError, AttributeError:
+        run.with_values(steps=1).validate(source)  # names a setting whose wrong type is the cause
+        raise
+    return run.validate(source)

@@ -9,29 +9,16 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import TRAINERS, find_trainer, load_algorithm, name_algorithm
-from pz_agents.config import convert_scalars, nest_model
 from pz_agents.config.origins import DERIVED, USER, Origin, Source, merge_sources
-from pz_agents.methods import (
-    METHODS,
-    TEXT_PRIORZERO,
-    list_preset_names,
-    select_trainer,
-    trainer_name,
-)
+from pz_agents.methods import TEXT_PRIORZERO, list_preset_names, select_trainer, trainer_name
 from pz_agents.models._specs import NAMED
 from pz_agents.models.size import LARGE_MODEL, count_parameters
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.runs import read_run_settings
-from pz_agents.settings.draft import Draft
-from pz_agents.settings.earlier_runs import read_finished, read_tasks
-from pz_agents.settings.games import Games
-from pz_agents.settings.presets import (
-    NONE,
-    RECOMMENDED,
-    is_debug_mode,
-    list_names,
-    list_presets,
-)
+from pz_agents.settings import presets
+from pz_agents.settings.games import Games, list_games
+from pz_agents.settings.presets import NONE, RECOMMENDED, add_presets, list_names
+from pz_agents.settings.sources import read_finished, read_given, read_tasks
 from pz_agents.training.settings import RunSettings
 from pz_envs.errors import ConfigError
 
@@ -42,11 +29,7 @@ _OFF = (None, "none")
 def choose_method(
     given: Mapping[str, Any], from_run: Path | None
 ) -> tuple[type[RunSettings], dict[str, Any], list[Source]]:
-    """Return the class of a run's settings, ``given`` in its names, and the values that select it.
-
-    Raises:
-        ConfigError: the algorithm does not exist, or a setting is of another method.
-    """
+    """Return the class of a run's settings, ``given`` in its names, and what selects that class."""
     before = read_finished(from_run) if from_run else None
     known = {**read_tasks(before, given), **given}
     if before is not None:
@@ -60,20 +43,18 @@ def choose_method(
     if name not in TRAINERS:
         load_algorithm(name_algorithm(name))
     given = select_trainer({**given, "algorithm": name}, has_prior="model" in known)
-    if "preset" not in given and is_debug_mode() and given["algorithm"] in _LATENT[1:]:
+    if "preset" not in given and presets.is_debug_mode() and given["algorithm"] in _LATENT[1:]:
         given["preset"] = "debug"
     known |= given
     if NONE not in list_preset_names(given):
         _refuse_other_method(name, known)
-    sources = []
+    sources = [_choose_variant(known)] if given["algorithm"] in _LATENT else []
     if name == "planner":
         given["algorithm"] = name
         sources.append(_choose_planner(known, given))
-    elif given["algorithm"] in _LATENT:
-        sources.append(_choose_variant(known))
     sources.append(Source(origin, {"algorithm": given["algorithm"]}))
     kind = find_trainer({**given, **merge_sources(sources).values}).Settings
-    return kind, convert_scalars(kind, kind._read_given(nest_model(kind, given))), sources
+    return kind, read_given(kind, given), sources
 
 
 def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
@@ -81,15 +62,14 @@ def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
     if before := read_run_settings(str(known.get("start_from") or "")):
         return before["algorithm"], "that of the run which it starts from"
     names = [name for name in list_preset_names(known) if name != RECOMMENDED]
-    of_rl = {"preset": ",".join(name for name in names if name in list_names("grpo"))}
-    known = merge_sources([*list_presets(of_rl, "grpo"), Source(USER, known)]).values
+    known = add_presets(known, "grpo")
     if "algorithm" in known:
         return known["algorithm"], "that of the preset"
     if NONE in names or any(known.get(name) for name in ("model", "datasets", "agent")):
         return "grpo", "it trains the model that is named"
     if not known.get("env"):
-        list_presets(known, "grpo")  # a misspelt one may have been meant to name the game
-    games = _list_games(known, "grpo")
+        list(presets.list_presets(known, "grpo"))  # a misspelt one may be meant to name the game
+    games = list_games(known)
     best = "grpo", "the game lists no commands to choose from"
     if games.are_fixed:
         best = "priorzero", "every episode is the same game"
@@ -103,7 +83,7 @@ def _choose_algorithm(known: Mapping[str, Any]) -> tuple[str, str]:
 def _refuse_other_method(name: str, known: Mapping[str, Any]) -> None:
     if known["algorithm"] in _LATENT and known.get("warm_start") not in _OFF:
         raise ConfigError(f"`warm_start` is planner's, and {name} has none. Take planner")
-    if name == "unizero" and known["algorithm"] == METHODS[name].guided:
+    if name == "unizero" and known["algorithm"] == "priorzero":
         raise ConfigError("unizero has no language model. Leave it out, or take priorzero")
     if name == "priorzero" and known.get("language", {}) in _OFF:
         raise ConfigError("priorzero has a language model's prior. Without one, take planner")
@@ -137,13 +117,13 @@ def _choose_planner(known: Mapping[str, Any], given: dict[str, Any]) -> Source:
 def _choose_variant(given: Mapping[str, Any]) -> Source:
     """Return the variant of a method that has UniZero's world model, or may have it."""
     algorithm = given["algorithm"]
-    known = merge_sources([*list_presets(given, trainer_name(given)), Source(USER, given)]).values
+    known = add_presets(given, trainer_name(given))
     if "variant" in known or NONE in list_preset_names(known):
         is_text = known.get("variant") == "text" and algorithm == "priorzero"
         return Source(DERIVED, {"world_model": "text"} if is_text else {})
     before = read_run_settings(str(known.get("start_from") or ""))
     world_model = known.get("world_model") or (before and before.get("world_model", "latent"))
-    games = _list_games(known, algorithm)
+    games = list_games(known)
     may_be_text = algorithm == "priorzero" and world_model != "latent"
     if may_be_text and (world_model == "text" or _suits_text(games, known)):
         reason = "the language model does not know these tasks"
@@ -168,12 +148,3 @@ def _suits_text(games: Games, known: Mapping[str, Any]) -> bool:
     if is_trained_here or is_bundled_here or model.startswith("openai:"):
         return False
     return model in NAMED or 0 < count_parameters(model) < LARGE_MODEL
-
-
-def _list_games(known: Mapping[str, Any], algorithm: str) -> Games:
-    run = Draft(find_trainer({"algorithm": algorithm}).Settings, "settings", None)
-    run.set(Source(USER, known))
-    run.check_tasks()
-    if not (isinstance(run["env"], str) and isinstance(run["env_kwargs"], Mapping)):
-        run.with_values({"steps": 1}).validate()
-    return run.games

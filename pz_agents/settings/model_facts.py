@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Callable
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
@@ -12,7 +12,7 @@ from pz_agents.models.size import LARGE_MODEL, SMALL_MODEL, count_parameters
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.prompting.conversation import NATIVE, Template, find_template
 
-WRITES_COMMANDS = 1e9
+_WRITES_COMMANDS = 1e9
 """Parameters from which a chat model writes valid commands by itself."""
 
 _PLAIN_REPLY = 512
@@ -22,32 +22,32 @@ _CPU_ANSWER = 1024
 """Tokens of its answer on a CPU. With 4,096, the plan of a 0.5 B model exceeds 16 GB."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelFacts:
-    """A model's size and prompt; ``count`` gives the tokens of a text."""
+class ModelFacts(NamedTuple):
+    """A model's size and prompt; ``count`` gives the tokens of a text, or estimates them."""
 
     parameters: float
     context: int
     template: Template
-    count: Callable[[str], int]
+    count: Callable[[str], int] = lambda text: len(text.split()) + len(text) // 8
     thinks: bool = False
+
+    @property
+    def writes_commands(self) -> bool:
+        """Whether it writes valid commands by itself."""
+        return bool(self.template.by_family) and self.parameters >= _WRITES_COMMANDS
 
 
 def look_at_model(name: str) -> ModelFacts:
     """Return a model's facts; estimates for one that is not here, or not built yet."""
-    parameters, is_recipe = count_parameters(name), find_recipe_model(name) is not None
-    if not is_recipe:
-        try:
-            files = model_folder(name, weights=False).resolve().glob("*.json")
-            stamp = frozenset((file, file.stat().st_mtime_ns) for file in files)
-            return _read_model(name, parameters or WRITES_COMMANDS, stamp)
-        except ModelError:  # the run's own check says how to get it
-            parameters = parameters or WRITES_COMMANDS
-    template = find_template("brief" if is_recipe else NATIVE)
-    context = 2048 if is_recipe else 32_768
-    return ModelFacts(
-        parameters, context, template, lambda text: len(text.split()) + len(text) // 8
-    )
+    parameters = count_parameters(name) or _WRITES_COMMANDS
+    if find_recipe_model(name) is not None:
+        return ModelFacts(parameters, 2048, find_template("brief"))
+    try:
+        files = model_folder(name, weights=False).resolve().glob("*.json")
+        stamp = frozenset((file, file.stat().st_mtime_ns) for file in files)
+        return _read_model(name, parameters, stamp)
+    except ModelError:  # the run's own check says how to get it
+        return ModelFacts(parameters, 32_768, find_template(NATIVE))
 
 
 @functools.lru_cache(maxsize=4)
@@ -83,8 +83,7 @@ def choose_native_limit(name: str, *, is_answer: bool = False, has_gpu: bool = T
     """
     model = look_at_model(name)
     limit = find_template(NATIVE).reply_limit(model.context)
-    if model.thinks:
+    is_long = is_answer and model.parameters >= LARGE_MODEL
+    if model.thinks or (is_long and has_gpu):
         return limit
-    if is_answer and model.parameters >= LARGE_MODEL:
-        return limit if has_gpu else min(limit, _CPU_ANSWER)
-    return min(limit, _PLAIN_REPLY)
+    return min(limit, _CPU_ANSWER if is_long else _PLAIN_REPLY)

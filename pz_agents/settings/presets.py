@@ -2,7 +2,7 @@
 
 The preset NAME is the file ``presets/FOLDER/NAME.toml``. A method reads a few folders, from the
 general to its own, and takes the file from each that has it. ``tables/`` has what a method gets
-without being asked.
+without being asked; a variant's table may name a preset that it ``lies_over``.
 """
 
 import copy
@@ -13,8 +13,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_agents.config import merge_settings
-from pz_agents.config.origins import Origin, Source
+from pz_agents.config import Settings, merge_settings
+from pz_agents.config.origins import Origin, Source, merge_sources
 from pz_agents.methods import LEARN, TEXT_PRIORZERO, TRAINER_PLACES, list_preset_names
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError, did_you_mean
@@ -36,16 +36,10 @@ _FOLDERS = {
 }
 """By trainer. An algorithm that trains a language model alone reads ``rl``, and then its own."""
 
-_SIZE_OF_VARIANT = {"adventure": "adventure", "improve": "cpu", "new-tasks": "cpu"}
-"""The presets that lie below the tables of these variants."""
 
-
-@functools.cache
 def list_names(trainer: str) -> list[str]:
     """Return the names of the presets that a trainer, or an algorithm of RL, has."""
-    return sorted(
-        {file.stem for folder in _list_folders(trainer) for file in folder.glob("*.toml")}
-    )
+    return sorted({file.stem for file in _list_files(trainer)})
 
 
 def read_preset(name: str, trainer: str = "grpo") -> dict[str, Any]:
@@ -55,23 +49,25 @@ def read_preset(name: str, trainer: str = "grpo") -> dict[str, Any]:
         if owners := [other for other in ("grpo", *_FOLDERS) if name in list_names(other)]:
             hint = f" The algorithms that have it are {', '.join(owners)}; see --algorithm."
         raise ConfigError(f"No preset `{name}` of {trainer}.{hint} Known: {', '.join(known)}")
-    files = (folder / f"{name}.toml" for folder in _list_folders(trainer))
-    presets = (copy.deepcopy(_read(file)) for file in files if file.is_file())
+    presets = (copy.deepcopy(_read(file)) for file in _list_files(trainer) if file.stem == name)
     return functools.reduce(merge_settings, presets, {})
 
 
-def list_presets(given: Mapping[str, Any], trainer: str) -> list[Source]:
-    """Return the presets that ``given`` names, in their order."""
-    names = (name for name in list_preset_names(given) if name not in (NONE, RECOMMENDED))
-    presets = [Source(Origin("preset", name), read_preset(name, trainer)) for name in names]
-    return [Source(origin, _fit_game(values, given.get("env"))) for origin, values in presets]
+def list_presets(given: Mapping[str, Any], trainer: str) -> Iterator[Source]:
+    """Yield the presets that ``given`` names. A game's arguments hold only in its family."""
+    for name in list_preset_names(given):
+        preset = {} if name in (NONE, RECOMMENDED) else read_preset(name, trainer)
+        has_other_game = "env_kwargs" in preset and given.get("env")
+        if has_other_game and find(str(given["env"])).family != find(preset["env"]).family:
+            del preset["env_kwargs"]
+        yield Source(Origin("preset", name), preset)
 
 
-def _fit_game(preset: Mapping[str, Any], env: object) -> Mapping[str, Any]:
-    """Return a preset without its game's arguments, if ``env`` is of a family that lacks them."""
-    if env and "env_kwargs" in preset and find(str(env)).family != find(preset["env"]).family:
-        return {name: value for name, value in preset.items() if name != "env_kwargs"}
-    return preset
+def add_presets(given: Mapping[str, Any], trainer: str) -> dict[str, Any]:
+    """Return ``given`` over those of the presets that it names which ``trainer`` has."""
+    names = ",".join(name for name in list_preset_names(given) if name in list_names(trainer))
+    presets = merge_sources(list_presets({**given, "preset": names}, trainer))
+    return merge_settings(presets.values, given)
 
 
 def is_debug_mode() -> bool:
@@ -79,25 +75,20 @@ def is_debug_mode() -> bool:
     return os.environ.get("DEBUG_MODE", "").lower() in ("1", "true")
 
 
-def list_defaults(trainer: str, algorithm: str, variant: str | None) -> Iterator[Source]:
-    """Yield the table of a run's method, and that of its variant.
-
-    Raises:
-        ConfigError: the method has no such variant.
-    """
-    if trainer:
+def list_defaults(kind: type[Settings], values: Mapping[str, Any]) -> Iterator[Source]:
+    """Yield the tables of a run's method and variant; raise ConfigError for an unknown variant."""
+    algorithm, variant = values["algorithm"], values.get("variant")
+    if trainer := getattr(kind, "own_algorithm", ""):
         yield Source(Origin("method", algorithm), read_table(f"{trainer}/base"))
-    if variant in (None, "plain"):
+    if variant in (None, "plain") or "variant" not in kind.model_fields:
         return
-    known = {"plain", *(file.stem for file in (_TABLES / algorithm).glob("*.toml"))} - {"base"}
-    if variant not in sorted(known):
-        raise ConfigError(
-            f"{algorithm} has no variant `{variant}`; take {', '.join(sorted(known))}"
-        )
-    origin = Origin("method", f"the variant {variant}")
-    if variant in _SIZE_OF_VARIANT:
-        yield Source(origin, read_preset(_SIZE_OF_VARIANT[variant], algorithm))
-    yield Source(origin, read_table(f"{algorithm}/{variant}"))
+    known = sorted({"plain", *(file.stem for file in _TABLES.glob(f"{algorithm}/*"))} - {"base"})
+    if variant not in known:
+        raise ConfigError(f"{algorithm} has no variant `{variant}`; take {', '.join(known)}")
+    origin, table = Origin("method", f"the variant {variant}"), read_table(f"{algorithm}/{variant}")
+    if "lies_over" in table:
+        yield Source(origin, read_preset(table.pop("lies_over"), algorithm))
+    yield Source(origin, table)
 
 
 def read_table(name: str, *keys: str) -> Any:
@@ -105,9 +96,10 @@ def read_table(name: str, *keys: str) -> Any:
     return copy.deepcopy(functools.reduce(dict.__getitem__, keys, _read(_TABLES / f"{name}.toml")))
 
 
-def _list_folders(trainer: str) -> list[Path]:
-    names = _FOLDERS.get(trainer, ("rl",) if "/" in trainer else ("rl", trainer))
-    return [_PRESETS / name for name in names]
+@functools.cache
+def _list_files(trainer: str) -> list[Path]:
+    folders = _FOLDERS.get(trainer, ("rl",) if "/" in trainer else ("rl", trainer))
+    return [file for folder in folders for file in (_PRESETS / folder).glob("*.toml")]
 
 
 @functools.cache

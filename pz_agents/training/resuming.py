@@ -8,23 +8,15 @@ and now leaves out counts as a change, and is refused like any other.
 
 import contextlib
 import logging
-import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from shlex import quote
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import short_name
 from pz_agents.config import parse_settings
 from pz_agents.config.files import shorten
-from pz_agents.config.origins import (
-    ABSENT,
-    DEFAULT,
-    Origin,
-    Origins,
-    SettingPath,
-    find_origin,
-    flatten_settings,
-)
+from pz_agents.config.origins import ABSENT, Merged, Origin, find_origin, flatten_settings
 from pz_agents.methods import list_preset_names, trainer_name
 from pz_agents.migrate import upgrade_origins
 from pz_agents.models.transport import is_equivalent
@@ -37,45 +29,31 @@ from pz_envs.errors import ConfigError, PzError
 
 ORIGINS = "origins.json"
 
-_ALSO_FREE = (
-    ("max_env_steps",),
-    ("max_tokens_per_microbatch",),
-    ("language_learner", "max_tokens_per_microbatch"),
-)
-"""Settings that a resumed run may change, though cell ids have them."""
+_ALSO_FREE = ("max_env_steps", "max_tokens_per_microbatch")
+"""Settings that a resumed run may change, also in `language_learner`, though cell ids have them."""
+
+_SET_BACK = "; set it back, or train into another folder"
 
 _logger = logging.getLogger(__name__)
-
-
-class StoredRun(NamedTuple):
-    """The settings of a stored run in today's format, and their origins; empty if unknown."""
-
-    values: dict[str, Any]
-    origins: Origins
-
-    def origin_of(self, path: SettingPath) -> Origin:
-        """Return how the run got a value."""
-        return find_origin(self.origins, path) or DEFAULT
 
 
 class _Change(NamedTuple):
     """A setting that differs between a stored run and today's command."""
 
-    path: SettingPath
+    path: tuple[str, ...]
     old: Any
     new: Any
 
     def is_free(self, settings: RunSettings) -> bool:
         """Return whether a run may go on with this change, since no weight depends on it."""
         is_same_model = is_equivalent(self.old, self.new)
-        return is_same_model or self.path[0] in settings.free or self.path in _ALSO_FREE
+        name = ".".join(self.path).removeprefix("language_learner.")
+        return self.path[0] in settings.free or name in _ALSO_FREE or is_same_model
 
-    def refuse(self, folder: str) -> ConfigError:
+    def refuse(self, folder: str, advice: str = _SET_BACK) -> ConfigError:
         """Return the error that names this change."""
-        return ConfigError(
-            f"`{'.'.join(self.path)}` was {_show(self.old)} when the run in {folder} began and is "
-            f"{_show(self.new)} now; set it back, or train into another folder."
-        )
+        then = f"`{'.'.join(self.path)}` was {_show(self.old)} when the run in {folder} began"
+        return ConfigError(f"{then} and is {_show(self.new)} now{advice}.")
 
 
 def write_settings(folder: Path, settings: RunSettings) -> None:
@@ -90,21 +68,22 @@ def write_settings(folder: Path, settings: RunSettings) -> None:
     write_json(folder / "config.json", values, indent=1)
 
 
-def read_stored_run(config: Path, run: Path) -> StoredRun:
-    """Return what the file ``config``, of the folder ``run`` or of a checkpoint, has stored.
+def read_stored_run(config: Path, run: Path, settings: RunSettings | None = None) -> Merged:
+    """Return what ``config``, of the folder ``run`` or of a checkpoint, has stored.
 
-    Raises:
-        DataError: ``config`` cannot be read, or a later release wrote it.
+    A path that has the same input as in ``settings`` is spelled as there. Raises DataError if
+    ``config`` cannot be read, or a later release wrote it.
     """
     values = find_moved(read_config_json(config), run)
+    values = align_paths(values, settings.resolved(), run) if settings else values
     above = config.resolve().parents[1:3] if config.parent != run else ()
     home = next((folder.parent for folder in above if folder.name == "checkpoints"), run)
     try:
         stored: Any = upgrade_origins(read_json(home / ORIGINS)["origins"])
         origins = {tuple(name.split(".")): Origin(*stored[name].split(" ", 1)) for name in stored}
     except PzError, LookupError, TypeError, AttributeError:  # a run can do without the file
-        return StoredRun(values, {})
-    return StoredRun(values, origins)
+        origins = {}
+    return Merged(values, origins)
 
 
 def keep_stored_values[SomeSettings: RunSettings](
@@ -121,13 +100,13 @@ def keep_stored_values[SomeSettings: RunSettings](
         configs.append(folder / "config.json")
     for config in configs:
         with contextlib.suppress(PzError):  # a damaged checkpoint is reported later too
-            return _keep_values(_read_aligned(config, settings, folder), settings)
+            return _keep_values(read_stored_run(config, folder, settings), settings)
     return settings
 
 
 def check_stored(config: Path, settings: RunSettings, run: Path) -> None:
     """Raise ConfigError unless the run whose settings are in ``config`` can go on with these."""
-    refuse_changes(_read_aligned(config, settings, run), settings, str(run))
+    refuse_changes(read_stored_run(config, run, settings), settings, str(run))
 
 
 def find_decay(settings: RunSettings) -> str | None:
@@ -136,14 +115,7 @@ def find_decay(settings: RunSettings) -> str | None:
     return schedule if schedule in ("linear", "cosine") else None
 
 
-def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
-    stored = read_stored_run(config, run)
-    return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
-
-
-def _keep_values[SomeSettings: RunSettings](
-    stored: StoredRun, settings: SomeSettings
-) -> SomeSettings:
+def _keep_values[Kind: RunSettings](stored: Merged, settings: Kind) -> Kind:
     """Return ``settings`` with the stored values; raise ConfigError if the run cannot go on so."""
     changes = _list_changes(stored, settings, "")
     if not (kept := [change for change in changes if not _is_asked_for(change, stored, settings)]):
@@ -151,23 +123,21 @@ def _keep_values[SomeSettings: RunSettings](
     values = {change.path: change.old for change in kept}
     if settings.origin_of("preset").kind != "user":
         values["preset",] = stored.values.get("preset", "")
-    origins = {path: stored.origin_of(path)._replace(is_stored=True) for path in values}
+    origins = {path: find_origin(stored.origins, path)._replace(is_stored=True) for path in values}
     resumed = change_values(settings, values, origins)
     refuse_changes(stored, resumed, "")
-    named = [f"`{'.'.join(path)}` {_show(old)} ({_show(new)})" for path, old, new in kept]
-    _logger.warning(
-        "the run goes on with the values that it began with (a new run's in brackets): %s",
-        shorten(", ".join(named), 500),
-    )
+    named = ", ".join(f"`{'.'.join(path)}` {_show(old)} ({_show(new)})" for path, old, new in kept)
+    message = "the run goes on with the values that it began with (a new run's in brackets): %s"
+    _logger.warning(message, shorten(named, 500))
     return resumed
 
 
-def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:
+def _is_asked_for(change: _Change, stored: Merged, settings: RunSettings) -> bool:
     """Return whether a change comes from what the user gives, or no longer gives.
 
     Free settings also follow the command, but for how pz has the run saved and evaluated.
     """
-    then, now = stored.origin_of(change.path), settings.origin_of(*change.path)
+    then, now = find_origin(stored.origins, change.path), settings.origin_of(*change.path)
     if now.kind == "user" or now.is_stored:
         return True
     if change.is_free(settings):
@@ -180,25 +150,22 @@ def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> 
     return then.kind == "user" and (change.path != ("steps",) or change.new > change.old)
 
 
-def refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> None:
+def refuse_changes(stored: Merged, settings: RunSettings, folder: str) -> None:
     """Raise ConfigError for a change that weights depend on; the user's own comes first.
 
     ``steps`` may grow while the learning rate does not depend on them.
     """
     was_limit = has_open_length(settings) and stored.values.get("stop_early")
     changes = (c for c in _list_changes(stored, settings, folder) if not c.is_free(settings))
-    for path, old, new in sorted(changes, key=lambda c: not _is_asked_for(c, stored, settings)):
-        if path != ("steps",) or (new < old and not was_limit):
-            raise _Change(path, old, new).refuse(folder)
+    for change in sorted(changes, key=lambda c: not _is_asked_for(c, stored, settings)):
+        if change.path != ("steps",) or (change.new < change.old and not was_limit):
+            raise change.refuse(folder)
         if schedule := find_decay(settings):
-            raise ConfigError(
-                f"`steps` was {old} when the run in {folder} began and is {new} now, and the "
-                f"{schedule} `schedule` depends on it; set it back, or train on in another "
-                f"folder with --from {shlex.quote(str(folder))}."
-            )
+            cause = f", and the {schedule} `schedule` depends on it; set it back, or train on"
+            raise change.refuse(folder, f"{cause} in another folder with --from {quote(folder)}")
 
 
-def _list_changes(stored: StoredRun, settings: RunSettings, folder: str) -> list[_Change]:
+def _list_changes(stored: Merged, settings: RunSettings, folder: str) -> list[_Change]:
     """Return the settings that differ, but `preset`; raise ConfigError for another trainer."""
     kind, algorithm = type(settings), stored.values.get("algorithm")
     if short_name(str(algorithm)) != short_name(settings.algorithm):  # a file may move
@@ -213,7 +180,7 @@ def _list_changes(stored: StoredRun, settings: RunSettings, folder: str) -> list
     return [change for change in changes if change.path[0] != "preset"]
 
 
-def compare_values(old: Any, new: Any, path: SettingPath = ()) -> Iterator[_Change]:
+def compare_values(old: Any, new: Any, path: tuple[str, ...] = ()) -> Iterator[_Change]:
     """Yield what differs, key by key, and entry by entry in lists of sections."""
     if old == new:
         return

@@ -196,7 +196,7 @@ class RunSettings(Settings):
     @classmethod
     def _explain_foreign_key(cls, key: str, values: Mapping[str, Any]) -> str:
         # Other methods' settings build on this module, so they are loaded by name.
-        explain = load_object("pz_agents.settings.ignored:explain_foreign_key")
+        explain = load_object("pz_agents.settings.report:explain_foreign_key")
         return str(explain(cls, key, values))
 
     @classmethod
@@ -229,8 +229,8 @@ class RunSettings(Settings):
             elif isinstance(part, tuple):
                 part = part[int(key)]
             else:
-                return find_origin(self.origins, path) or DEFAULT
-        return find_origin(self.origins, path) or DERIVED
+                return find_origin(self.origins, path)
+        return find_origin(self.origins, path, DERIVED)
 
     def model_copy(
         self, *, update: Mapping[str, Any] | None = None, deep: bool = False, origin: Origin = USER

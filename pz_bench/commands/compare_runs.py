@@ -16,13 +16,13 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from pz_agents import algorithms
-from pz_agents.config.origins import ABSENT, DEFAULT, Origin, SettingPath, find_origin
+from pz_agents.config.origins import ABSENT, Merged, Origin, SettingPath, find_origin
 from pz_agents.methods import method_name
 from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.training import checkpoint
 from pz_agents.training.inputs import read_file_hashes, read_input_hashes
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.resuming import StoredRun, compare_values, read_stored_run
+from pz_agents.training.resuming import compare_values, read_stored_run
 from pz_agents.training.verdict import Comparison, build_verdict, read_stored_verdict
 from pz_agents.training.verdict.pairing import Paired, pair_verdicts
 from pz_bench.commands.run_curves import Panel, describe_panel, draw_panels, list_panels
@@ -46,14 +46,14 @@ class Run(NamedTuple):
     """A run's files: its settings, its metrics, and its ``verdict.json``, which may be empty."""
 
     folder: Path
-    stored: StoredRun
+    stored: Merged
     steps: Training
     verdict: Mapping[str, Any]
 
     def origin_of(self, path: SettingPath) -> Origin | None:
         """Return what has decided a setting; None in a run that has not recorded it."""
         origins = self.stored.origins
-        return (find_origin(origins, path) or DEFAULT) if origins else None
+        return find_origin(origins, path) if origins else None
 
     def describe(self) -> str:
         """Return the run's folder, its method and environment, and how far it is."""

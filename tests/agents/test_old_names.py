@@ -16,7 +16,7 @@ from pz_agents.cli import app
 from pz_agents.config import has_place, old_names, parse_settings
 from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.priorzero.settings import PriorZeroSettings
-from pz_agents.settings.given import read_config
+from pz_agents.settings.sources import read_config
 from pz_agents.training.settings import TrainSettings
 from pz_agents.unizero.settings import LatentSettings
 from pz_envs.errors import ConfigError

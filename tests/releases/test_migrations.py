@@ -9,7 +9,7 @@ import pytest
 
 from pz_agents.migrate import upgrade_observations, upgrade_settings
 from pz_agents.settings import resolve
-from pz_agents.settings.given import read_config
+from pz_agents.settings.sources import read_config
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import state_text
 from pz_envs import Outcome

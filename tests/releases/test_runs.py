@@ -20,8 +20,7 @@ from pz_agents.acting import policy_files
 from pz_agents.acting.actor import BaseActor
 from pz_agents.algorithms import find_trainer, load_trainer
 from pz_agents.config.origins import DEFAULT
-from pz_agents.settings.earlier_runs import read_settings
-from pz_agents.settings.given import read_config
+from pz_agents.settings.sources import read_config, read_settings
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import keep_stored_values

@@ -3,7 +3,8 @@
 import json
 from pathlib import Path
 
-from pz_agents.training.resuming import StoredRun, refuse_changes, write_settings
+from pz_agents.config.origins import Merged
+from pz_agents.training.resuming import refuse_changes, write_settings
 
 SAMPLES = Path(__file__).parents[1] / "releases"
 
@@ -30,4 +31,4 @@ def store_run(run, settings):
 
 def check_resumable(saved, settings, folder):
     """Raise ConfigError unless a run that has stored these values can go on with ``settings``."""
-    refuse_changes(StoredRun(saved, {}), settings, folder)
+    refuse_changes(Merged(saved, {}), settings, folder)

@@ -1,105 +1,80 @@
 """The rules that choose what a run does not say, in the order in which they apply.
 
-A rule reads the draft, and yields values with a reason. Only missing values are taken, so the first
-choice of a setting stands. ``--why`` prints the reasons.
+A rule reads the draft, and fills in values with a reason. Only missing values are taken, so the
+first choice of a setting stands. ``--why`` prints the reasons.
 """
 
-from pz_agents.methods import TEXT_PRIORZERO
+from collections.abc import Iterator
+
+from pz_agents.methods import TEXT_PRIORZERO, list_preset_names
 from pz_agents.settings.draft import Draft, Rule
+from pz_agents.settings.model_facts import is_large
 from pz_agents.settings.presets import NONE
-from pz_agents.settings.rules import gpus, planner, policy, search, tasks
+from pz_agents.settings.rules import gpus, policy, search, tasks
 
-_POLICY = (
-    policy.return_to_states,
-    policy.bundled_policy,
-    tasks.model_tasks,
-    tasks.command_lists,
-    gpus.this_machine,
-    gpus.study_recipe,
-    tasks.turn_limit,
-    policy.tuned_start,
-    policy.play_record,
-    policy.reply_format,
-    policy.reply_limit,
-    policy.exploration,
-    policy.run_size,
-    gpus.fit_memory,
-    policy.learning_rate,
-    policy.algorithm_defaults,
-    gpus.placement,
-)
-"""For the algorithms that train a language model alone."""
-
-_LATENT = (
-    search.bundled_prior,
-    tasks.model_tasks,
-    tasks.adventure_lists,
-    tasks.command_lists,
-    gpus.this_machine,
-    gpus.paper_recipe,
-    tasks.turn_growth,
-    tasks.turn_limit,
-    search.rewards,
-    search.start_heads,
-    search.prior_format,
-    search.prior_reader,
-    gpus.fit_memory,
-    search.prior_rate,
-    gpus.placement,
-)
-"""For the variants of the methods with UniZero's world model."""
-
-_TEXT = (
-    search.bundled_prior,
-    tasks.model_tasks,
-    tasks.command_lists,
-    tasks.turn_limit,
-    search.rewards,
-    gpus.this_machine,
-    planner.teaching,
-    planner.warm_start,
-    search.prior_format,
-    planner.search_and_length,
-    search.game_kind,
-)
-"""For the planner, and PriorZero with its model of text."""
-
-_OTHERS = (
-    tasks.turn_growth,
-    search.game_kind,
-    tasks.adventure_lists,
-    tasks.command_lists,
-    tasks.turn_limit,
-)
-
-_PLAIN = (
-    search.bundled_prior,
-    tasks.model_tasks,
-    search.known_prompt,
-    tasks.adventure_lists,
-    tasks.paper_turns,
-)
-"""For the variant `plain`, to which pz adds nothing of its own."""
-
-_WRITTEN_OUT = (
-    tasks.model_tasks,
-    tasks.adventure_lists,
-    tasks.paper_turns,
-    policy.recorded_play,
-    planner.search_and_length,
-)
-"""With the preset `none`: only what the starting model and the named presets imply."""
+_LISTS = (tasks.adventure_lists, tasks.command_lists)
 
 
-def list_rules(run: Draft) -> tuple[Rule, ...]:
-    """Return the rules for a run's method."""
-    trainer = run.kind.own_algorithm
-    if NONE in run.presets:
-        return _WRITTEN_OUT
-    if not trainer:
-        return _POLICY
-    if trainer in ("planner", TEXT_PRIORZERO):
-        return _TEXT
-    if "variant" in run.kind.model_fields:
-        return _PLAIN if run["variant"] == "plain" else _LATENT
-    return _OTHERS
+def list_rules(run: Draft) -> Iterator[Rule]:
+    """Yield the rules for a run. Each is applied before the next is chosen."""
+    trainer, presets = run.kind.own_algorithm, list_preset_names({"preset": run["preset"]})
+    if "paper" in presets and (NONE in presets or run["variant"] == "plain"):
+        yield tasks.paper_turns
+    if NONE in presets:  # only what the starting model and the named presets imply
+        yield from (tasks.recorded_tasks, tasks.adventure_lists)
+        yield search.search_and_length if trainer else policy.recorded_play
+    elif not trainer:
+        yield from _list_policy_rules(run)
+    elif trainer in ("planner", TEXT_PRIORZERO):
+        yield from _list_text_rules(run)
+    elif run["variant"] is None:
+        yield from (tasks.turn_growth, search.game_kind, *_LISTS, tasks.turn_limit)
+    elif run["variant"] == "plain":  # pz adds nothing of its own
+        yield from (search.bundled_prior, tasks.model_tasks)
+        yield from (search.known_prompt, tasks.adventure_lists)
+    else:
+        yield from _list_latent_rules(run)
+
+
+def _list_policy_rules(run: Draft) -> Iterator[Rule]:
+    """Yield those for an algorithm that trains a language model alone."""
+    yield from (policy.return_to_states, policy.bundled_policy)
+    yield from (tasks.model_tasks, tasks.command_lists, gpus.this_machine)
+    if has_recipe := gpus.follows_recipe(run):
+        yield gpus.study_recipe
+    yield tasks.turn_limit
+    if is_tuned := policy.find_tuning(run):
+        yield from (policy.tuned_start, policy.play_record, policy.exploration)
+    else:
+        yield from (policy.play_record, policy.reply_format, policy.reply_limit)
+        yield from (policy.exploration, policy.run_size)
+    if has_recipe:
+        yield from (gpus.fit_memory, policy.algorithm_defaults, gpus.placement)
+        return
+    if not is_tuned:
+        yield policy.learning_rate
+    yield policy.algorithm_defaults
+
+
+def _list_latent_rules(run: Draft) -> Iterator[Rule]:
+    """Yield those for pz's variants of the methods with UniZero's world model."""
+    yield from (search.bundled_prior, tasks.model_tasks, *_LISTS, gpus.this_machine)
+    if has_recipe := gpus.follows_recipe(run):
+        yield gpus.paper_recipe
+    elif is_large(run.model):
+        yield search.prior_size
+    yield from (tasks.turn_growth, tasks.turn_limit, search.rewards, search.prior_format)
+    if run["variant"] == "improve":
+        yield from (search.start_heads, search.prior_reader)
+    if has_recipe:
+        yield from (gpus.fit_memory, gpus.placement)
+
+
+def _list_text_rules(run: Draft) -> Iterator[Rule]:
+    """Yield those for the planner, and for PriorZero with its model of text."""
+    yield from (search.bundled_prior, tasks.model_tasks, tasks.command_lists, tasks.turn_limit)
+    if run["warm_start"] is not None or run["variant"] == "text":
+        yield search.rewards
+    if run["warm_start"] is not None:
+        yield from (gpus.this_machine, search.teaching, search.warm_start)
+    yield from (search.prior_format, search.search_and_length, search.game_kind)

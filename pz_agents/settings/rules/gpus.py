@@ -1,57 +1,63 @@
 """Rules for a pretrained model on GPUs: a published recipe, fitted to the cards by the memory plan.
 
 RL follows the R3L study, `priorzero` its paper, and `priorzero-ppo` Open-Reasoner-Zero. A recipe
-brings sizes and rates, and never a game's arguments.
+brings sizes and rates, and never a game's arguments. No weight depends on the layout.
 """
 
-from collections.abc import Iterator
+import json
 from typing import Any
 
 from pz_agents.algorithms import base_name, imitates
+from pz_agents.errors import WrongModelError
+from pz_agents.models import model_folder
 from pz_agents.models.size import LARGE_MODEL, count_parameters
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.prompting.conversation import NATIVE
 from pz_agents.runtime._gpus import Machine, describe_gpus
-from pz_agents.settings.draft import Choice, Draft, read_case
-from pz_agents.settings.layouts import NODE_GPUS, choose_layout, plan_run
-from pz_agents.settings.model_facts import choose_native_limit, is_large, suits_native
-from pz_agents.settings.presets import list_names, read_preset
-from pz_agents.settings.rules.tasks import read_record
+from pz_agents.settings.draft import Draft
+from pz_agents.settings.model_facts import (
+    choose_native_limit,
+    is_large,
+    look_at_model,
+    suits_native,
+)
+from pz_agents.settings.presets import list_names, read_preset, read_table
+from pz_agents.training.settings import TrainSettings
 from pz_envs import catalog
+from pz_envs.errors import ConfigError
 
 ADAPTER_RANK = 16
 
 _STUDY, _AS_IN_STUDY = "r3l-study", "as in the R3L study"
 
-_RATES = {"learning_rate": 1e-6, "critic_learning_rate": 5e-6}
-"""The rates of all three recipes, which train every weight."""
-
-_ADAPTER_FACTOR = 10
-"""An adapter's rate, relative to the recipe's. 1e-5 is also TRL's for LoRA."""
-
 _SLOTS, _FEWEST_SLOTS = {"improve": 64, "adventure": 16}, 4
 
 _ORZ_GROUPS, _PPO_GROUPS = 128, 64
 
+_NODE_GPUS = 8
+"""The cards that the published batches and the presets for nodes are for."""
 
-def this_machine(run: Draft) -> Iterator[Choice]:
+COUNTS = ("learner_ranks", "engines", "workers")
+
+PLACEMENT = (*COUNTS, "colocate_all", "runtime", "resources", "max_staleness", "overlap")
+
+ENGINE_SHARES = (0.5, 0.35, 0.25)
+"""The values of `engine_memory` that are tried after the preset's."""
+
+_MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
+"""Architectures whose weights have the same names in transformers and in vLLM's loader."""
+
+
+def this_machine(run: Draft) -> None:
     """The settings of a large model depend on the GPUs, so the run records them."""
-    is_placed = run["world_model"] != "text" or run["warm_start"] is not None
-    if is_large(run.model) and is_placed:
-        yield Choice("this machine", {"preset_gpus": describe_gpus()})
-
-
-def find_machine(run: Draft) -> Machine:
-    """Return the machine that a run's settings are chosen for. A small model ignores GPUs."""
-    gpus = run["preset_gpus"] or "cpu"
-    return Machine.parse(gpus if gpus == "cpu" or is_large(run.model) else "cpu")
+    if is_large(run.model):
+        run.fill("this machine", preset_gpus=describe_gpus())
 
 
 def follows_recipe(run: Draft) -> bool:
     """Return whether a large model learns from a game's rewards on GPUs."""
-    if not find_machine(run).gpus or run["datasets"] or imitates(run["algorithm"]):
-        return False
-    return count_parameters(run.model) >= LARGE_MODEL
+    has_rewards = not (run["datasets"] or imitates(run["algorithm"]))
+    return run.machine.gpus > 0 and has_rewards and count_parameters(run.model) >= LARGE_MODEL
 
 
 def for_learner(run: Draft, **values: Any) -> dict[str, Any]:
@@ -62,10 +68,8 @@ def for_learner(run: Draft, **values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if name in run.kind.model_fields}
 
 
-def study_recipe(run: Draft) -> Iterator[Choice]:
+def study_recipe(run: Draft) -> None:
     """RL gets the study's batch and evaluation, and in its games its steps and prompt."""
-    if not follows_recipe(run):
-        return
     study, game = read_preset(_STUDY, run["algorithm"]), _read_study_game(run)
     template, groups = study.pop("template"), _share(run, study.pop("groups_per_step"))
     if run["kl_reward"]:  # the KL must not count twice
@@ -75,23 +79,22 @@ def study_recipe(run: Draft) -> Iterator[Choice]:
     if base_name(run["algorithm"]) == "ppo":
         study["group_size"], groups = 1, _PPO_GROUPS
     budget = {"steps": game["steps"], "groups_per_step": groups} if game else {}
-    yield Choice(_AS_IN_STUDY, study | budget)
+    run.fill(_AS_IN_STUDY, **study | budget)
 
-    model = run["model"]
-    is_untrained = suits_native(model) and read_record(run) == PlayRecord()
+    is_untrained = suits_native(run.model) and run.play_record == PlayRecord()
     has_own_format = run["agent"] != "zeroshot" or run["reward_function"] or run.peek("choose")
     if not is_untrained or has_own_format or run.peek("template") not in (None, template, NATIVE):
         return
-    limit = choose_native_limit(model, is_answer=True)
-    if run.model_facts.thinks:
-        yield Choice("the model thinks by itself", {"template": NATIVE, "max_new_tokens": limit})
+    limit = choose_native_limit(run.model, is_answer=True)
+    if look_at_model(run.model).thinks:
+        run.fill("the model thinks by itself", template=NATIVE, max_new_tokens=limit)
     if not game or game.pop("has_long_lists"):
-        yield Choice("the study's prompt may grow too long in this game", {"template": NATIVE})
+        run.fill("the study's prompt may grow too long in this game", template=NATIVE)
     if game:
         game["max_new_tokens"] = min(game["max_new_tokens"], limit)
         if base_name(run["algorithm"]) != "dapo":
             game["warmup_updates"] = 0
-    yield Choice(_AS_IN_STUDY, {**game, "template": template, "choose": False})
+    run.fill(_AS_IN_STUDY, **game | {"template": template, "choose": False})
 
 
 def _read_study_game(run: Draft) -> dict[str, Any]:
@@ -110,58 +113,119 @@ def _read_study_game(run: Draft) -> dict[str, Any]:
 
 def _share(run: Draft, groups: int) -> int:
     """Return the share of a node's batch that fewer cards take."""
-    return groups * min(find_machine(run).gpus, NODE_GPUS) // NODE_GPUS
+    return groups * min(run.machine.gpus, _NODE_GPUS) // _NODE_GPUS
 
 
-def paper_recipe(run: Draft) -> Iterator[Choice]:
+def paper_recipe(run: Draft) -> None:
     """A prior is asked and trained as in its paper. The search stays the one that pz has tuned."""
-    variant, model = run["variant"], run.model
-    if variant == "improve" and find_machine(run).gpus:
-        yield read_case("on_gpus", variant)
-    if not follows_recipe(run):
-        return
-    yield read_case("on_gpus", variant)
+    variant = run["variant"]
+    run.fill_case("on_gpus", variant)
     if run["algorithm"] == "priorzero":
-        yield read_case("recipe", "priorzero", variant)
+        run.fill_case("recipe", "priorzero", variant)
     else:
-        yield read_case("recipe", "priorzero-ppo")
-        yield Choice("as in Open-Reasoner-Zero", {"groups_per_step": _share(run, _ORZ_GROUPS)})
+        run.fill_case("recipe", "priorzero-ppo")
+        run.fill("as in Open-Reasoner-Zero", groups_per_step=_share(run, _ORZ_GROUPS))
     if variant == "improve":
-        yield Choice(_AS_IN_STUDY, {"eval_episodes": read_preset(_STUDY)["eval_episodes"]})
+        run.fill(_AS_IN_STUDY, eval_episodes=read_preset(_STUDY)["eval_episodes"])
         if turns := _read_study_game(run).get("max_turns"):
-            yield Choice(_AS_IN_STUDY, {"max_turns": turns})
+            run.fill(_AS_IN_STUDY, max_turns=turns)
     elif run["algorithm"] == "priorzero-ppo":
-        yield Choice("a reply is one command", {"max_new_tokens": choose_native_limit(model)})
-    elif suits_native(model):
-        reason = "the turns that go back to a state have no thoughts to train on"
-        yield Choice(reason, {"language": {"kind": "score"}})
+        run.fill("a reply is one command", max_new_tokens=choose_native_limit(run.model))
+    elif suits_native(run.model):
+        run.fill_case("no_thoughts")
 
 
-def fit_memory(run: Draft) -> Iterator[Choice]:
+def fit_memory(run: Draft) -> None:
     """All weights learn if they fit, and as many episodes live as the prefix cache holds."""
     slots = {"slots": _SLOTS[run["variant"]]} if run["variant"] in _SLOTS else {}
-    if not follows_recipe(run):
-        if run["variant"] == "improve" and find_machine(run).gpus:
-            yield Choice("a pretrained model on a GPU", slots)
-        return
     whole = for_learner(run, lora_rank=0)
-    plan = plan_run(run.with_values(slots, whole))
+    plan = _plan_run(run.with_values(**slots, **whole))
     has_layers = run["trained_layers"] or run["language_learner.trained_layers"]
     if not (has_layers or (plan and plan.fits_every_row and plan.fits_playing)):
         adapter = for_learner(run, lora_rank=read_preset("gpu-lora")["lora_rank"])
-        yield Choice("all weights may not fit these GPUs", adapter)
-    yield Choice("the recipe trains all weights", whole)
-    factor = _ADAPTER_FACTOR if run["lora_rank"] or run["language_learner.lora_rank"] else 1
-    rates = {name: round(factor * rate, 12) for name, rate in _RATES.items()}
-    yield Choice("the recipe's rate; ten times that for an adapter", for_learner(run, **rates))
-    if slots and (plan := plan_run(run.with_values(slots))):
+        run.fill("all weights may not fit these GPUs", **adapter)
+    run.fill("the recipe trains all weights", **whole)
+    has_adapter = run["lora_rank"] or run["language_learner.lora_rank"]
+    rates = read_table("cases", "recipe_rates", "adapter" if has_adapter else "whole")
+    run.fill("the recipe's rate; ten times that for an adapter", **for_learner(run, **rates))
+    if slots and (plan := _plan_run(run.with_values(**slots))):
         most = max(plan.cached_share * slots["slots"], _FEWEST_SLOTS)
         while slots["slots"] > most:
             slots["slots"] //= 2
-    yield Choice("the episodes that the prefix cache holds", slots)
+    run.fill("the episodes that the prefix cache holds", **slots)
 
 
-def placement(run: Draft) -> Iterator[Choice]:
+def placement(run: Draft) -> None:
     """Ranks and engines are spread over all cards, unless the run's settings place them."""
-    if follows_recipe(run):
-        yield Choice("the layout that fits these GPUs best", choose_layout(run))
+    run.fill("the layout that fits these GPUs best", **_choose_layout(run))
+
+
+def _choose_layout(run: Draft) -> dict[str, Any]:
+    """Return the first layout that fits best and agrees with the run's settings; empty if none."""
+    fitting = []
+    usual = {name: field.default for name, field in run.kind.model_fields.items()}
+    # These two settings are valid only with a layout's engines.
+    for layout in _list_layouts(run.validate(colocate_all=False, vllm_required=False)):
+        trial = run.with_values(**layout)
+        if any(trial.peek(name) != (usual | layout).get(name) for name in PLACEMENT):
+            continue
+        try:
+            placed = trial.validate()
+            placed.resolved()  # checks the algorithm's options too
+        except ConfigError:  # some options rule out ranks or engines
+            continue
+        if (plan := _plan(placed)) and plan.fits:
+            fits_all = bool(plan.fits_every_row and plan.fits_playing)
+            fitting.append(((fits_all, plan.cached_share), layout))
+    return max(fitting, key=lambda pair: pair[0])[1] if fitting else {}
+
+
+def _plan_run(run: Draft) -> Any:
+    """Return the memory plan of a draft in its best layout; None for a model that has none."""
+    settings = run.with_values(**_choose_layout(run)).validate()
+    if Machine.parse(settings.preset_gpus).gpus == 1:  # its engine is placed after the rules
+        settings = settings.model_copy(update={"engines": 0, "colocate_all": False})
+    return _plan(settings)
+
+
+def _list_layouts(settings: Any) -> list[dict[str, Any]]:
+    """Return ways to use all cards, the published one first."""
+    if not getattr(settings, "trains_language", True):
+        return []
+    machine = Machine.parse(settings.preset_gpus)
+    if settings.own_algorithm == "priorzero":  # its prior may need no engine, or the network itself
+        prior, has_lists = settings.guide, all(map(settings.has_list, settings.games))
+        writes = prior.ranks or prior.reasoning or not has_lists
+        if ":" in prior.kind or (settings.reads_hidden_states and not writes):
+            return [{"engines": 0, "learner_ranks": machine.gpus}]
+    training = settings if isinstance(settings, TrainSettings) else settings.training()
+    # On one card, `train` adds an engine that the run can do without.
+    if machine.gpus == 1 or not fits_vllm(training.model, training.precision, if_absent=True):
+        return []
+    # The presets for 40 GB may offload, so they need such a node.
+    has_40 = machine.gpus >= _NODE_GPUS and 36 <= machine.gpu_bytes / 2**30 < 60
+    size = "1.5b" if count_parameters(training.model) < 2e9 else "7b"
+    layout = read_preset(f"8x{40 if has_40 else 80}gb-{size}", settings.algorithm)
+    layout |= {name: machine.gpus for name in COUNTS if name in layout}
+    return [layout, *({**layout, "engine_memory": share} for share in ENGINE_SHARES)]
+
+
+def fits_vllm(model: str, precision: str, *, if_absent: bool) -> bool:
+    """Return whether vLLM may sample this model unasked; ``if_absent`` without its files."""
+    if precision == "float32":
+        return False
+    try:
+        config = json.loads((model_folder(model, weights=False) / "config.json").read_text("utf-8"))
+    except WrongModelError:
+        return if_absent  # the models that are planned without their files are Qwen2s
+    except OSError, ValueError:
+        return False
+    return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
+
+
+def _plan(settings: Any) -> Any:
+    plan_memory = catalog.load_object("pz_agents.learner.memory:plan_memory")  # it imports us
+    try:
+        return plan_memory(settings, Machine.parse(settings.preset_gpus))
+    except WrongModelError:
+        return None

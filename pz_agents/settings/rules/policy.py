@@ -2,7 +2,7 @@
 
 import math
 import statistics
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 from pz_agents.algorithms import base_name, imitates, learns_from_rewards, load_algorithm
@@ -12,29 +12,15 @@ from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.size import LARGE_MODEL, SMALL_MODEL, imitation_rate, reinforcement_rate
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.prompting.conversation import NATIVE, find_template, write_reply
-from pz_agents.settings.draft import Choice, Draft, read_case
-from pz_agents.settings.games import Games, find_obstacle, lists_commands
-from pz_agents.settings.model_facts import WRITES_COMMANDS, choose_native_limit, suits_native
+from pz_agents.settings.draft import Draft
+from pz_agents.settings.games import Games, find_obstacle
+from pz_agents.settings.model_facts import choose_native_limit, look_at_model, suits_native
 from pz_agents.settings.presets import read_preset, read_table
-from pz_agents.settings.probe import Probe, choose_turn_limit, probe_environment
-from pz_agents.settings.rules.gpus import ADAPTER_RANK, find_machine, follows_recipe
-from pz_agents.settings.rules.tasks import (
-    RECORDED,
-    ROUTE_MODELS,
-    read_record,
-    require_bundled_model,
-)
-
-_NOT_FRESH = (
-    *("backend", "learner_ranks", "offload", "lora_rank", "trained_layers"),
-    *("correction", "kl_reward", "reward_function", "reward_model"),
-)
-"""A run that changes one of these keeps the bundled model, unless it names the fresh one."""
+from pz_agents.settings.rules.gpus import ADAPTER_RANK
+from pz_agents.settings.rules.tasks import RECORDED, ROUTE_MODELS, require_model
 
 _FRESH_TURNS, _FEWEST_FRESH_STEPS = 3000, 80
 """A fresh model's steps, times the turns of the longest random episode; and its fewest steps."""
-
-_RAFT_UNIFORM_KL = 0.06
 
 _MOST_SCORED = 100
 """The longest list of commands that is scored whole in every turn."""
@@ -50,7 +36,7 @@ _WARMUP_UPDATES = 5
 _IMITATION_RATE, _IMITATION_RATES = 4e-4, {"tiny": 1.5e-4, "mini": 2e-4}
 
 
-def return_to_states(run: Draft) -> Iterator[Choice]:
+def return_to_states(run: Draft) -> None:
     """In one fixed game, training returns to states that it has reached, to learn a route."""
     games = run.games
     if not games.are_fixed or find_obstacle(run["algorithm"], run["agent"], games, probes=False):
@@ -61,31 +47,32 @@ def return_to_states(run: Draft) -> Iterator[Choice]:
     if not needed.items() <= kwargs.items():
         names = " ".join(f"env_kwargs.{name}={value}" for name, value in needed.items())
         obstacle = f"the game has chance without {names.lower()}"
-    yield Choice(obstacle or "every episode is the same game", {"return_to_states": not obstacle})
+    run.fill(obstacle or "every episode is the same game", return_to_states=not obstacle)
     if needed and run["return_to_states"] and run.record is None:
-        yield Choice("a route needs one game", {"env_kwargs": needed})
+        run.fill("a route needs one game", env_kwargs=needed)
 
 
-def bundled_policy(run: Draft) -> Iterator[Choice]:
+def bundled_policy(run: Draft) -> None:
     """A run starts from the game's bundled model; in a user's game, from a fresh one."""
     games = run.games
     start, has_lists = games.start, games.have_lists
     if has_lists and run["return_to_states"]:
-        yield Choice("the bundled model for routes", {"model": ROUTE_MODELS[-1]})
+        run.fill("the bundled model for routes", model=ROUTE_MODELS[-1])
     elif has_lists and (start.fresh_steps or not games.are_bundled) and _suits_fresh_model(run):
-        yield Choice("no bundled model knows this game", {"model": FRESH})
+        run.fill("no bundled model knows this game", model=FRESH)
     elif start.match:
-        yield Choice("the bundled model for this game", {"model": start.model})
-    elif any(lists_commands(*game) for game in games) or imitates(run["algorithm"]):
-        yield Choice("the general bundled model", {"model": start.model})
+        run.fill("the bundled model for this game", model=start.model)
+    elif any(game.find_traits().lists_commands for game in games) or imitates(run["algorithm"]):
+        run.fill("the general bundled model", model=start.model)
     else:
-        yield from require_bundled_model(run, "model", start.model)
+        require_model(run, model=start.model if run["smoke_run"] else "")
 
 
 def _suits_fresh_model(run: Draft) -> bool:
-    is_usual = all(run.peek(name) == run.kind.model_fields[name].default for name in _NOT_FRESH)
+    names = read_table("games", "not_fresh")
+    is_usual = all(run.peek(name) == run.kind.model_fields[name].default for name in names)
     is_usual &= run.peek("template") in (None, read_play_record(FRESH).template)
-    is_free_to_choose = run.with_values({"choose": True}).peek("choose") in (True, "true", "whole")
+    is_free_to_choose = run.with_values(choose=True).peek("choose") in (True, "true", "whole")
     has_rewards = learns_from_rewards(run["algorithm"])
     return is_usual and is_free_to_choose and has_rewards and _is_plain_rl(run)
 
@@ -97,118 +84,112 @@ def _is_plain_rl(run: Draft) -> bool:
     return has_groups and not is_changed
 
 
-def _find_tuning(run: Draft) -> str:
-    """Return what the run's model was tuned for: `fresh`, `route`, `game`, or nothing."""
-    games, model = run.games, run["model"]
+def find_tuning(run: Draft) -> str | None:
+    """Return what the run's model was tuned for: `fresh`, `route` or `game`."""
+    games, model = run.games, run.model
     if not _is_plain_rl(run):
-        return ""
+        return None
     if is_fresh(model) and games.have_lists:
         return "fresh"
     if model in ROUTE_MODELS and run["return_to_states"] and games.have_lists:
         return "route"
-    start = games.start
-    return "game" if start.rl and model == start.model else ""
+    return "game" if games.start.rl and model == games.start.model else None
 
 
-def tuned_start(run: Draft) -> Iterator[Choice]:
+def tuned_start(run: Draft) -> None:
     """A bundled model gets the sizes and rates that were tuned for it in this game."""
-    if not (tuning := _find_tuning(run)):
-        return
+    tuning, defaults = str(find_tuning(run)), load_algorithm(run["algorithm"]).defaults
     values = dict(run.games.start.rl) if tuning == "game" else read_table("games", tuning)
     if options := values.pop("options", None):
-        known = type(load_algorithm(run["algorithm"]).defaults).model_fields
         if run["algorithm"] != "grpo":  # its relatives differ from it by their scale
             options.pop("scale", None)
-        values["options"] = {name: options[name] for name in options if name in known}
+        values["options"] = {name: options[name] for name in options if name in dict(defaults)}
     if values.get("choose") == "whole" and _is_sharded_trl(run):
-        values = {**values, "choose": True}
+        values["choose"] = True
     if tuning == "fresh":
-        yield from _fit_fresh_model(run, values)
-    yield Choice(f"{run['model']} in this game", {**read_table("games", "rl"), **values})
+        probe, most = run.games[0].probe(), run.games.start.fresh_steps or values["steps"]
+        turns = min(probe.random_turns or probe.needed_turns, probe.limit, run["max_turns"])
+        steps = min(most, max(_FRESH_TURNS // (turns * run.games.attempts), _FEWEST_FRESH_STEPS))
+        run.fill("the length of this game's episodes", steps=steps)
+        if run["steps"] != steps:  # another length is taken whole
+            del values["early_stopping"]
+        if getattr(defaults, "scale", None) == "group":
+            run.fill_case("fresh", "scale")
+        if base_name(run["algorithm"]) == "raft":
+            run.fill_case("fresh", "raft")
+        if base_name(run["algorithm"]) == "r3l":
+            reason = "with a fixed advantage for each win, the first lucky command takes over"
+            run.fill(reason, options={"success_advantage": None})
+    run.fill(f"{run.model} in this game", **read_table("games", "rl") | values)
 
 
-def _fit_fresh_model(run: Draft, values: dict[str, Any]) -> Iterator[Choice]:
-    algorithm, probe = run["algorithm"], probe_environment(*run.games[0])
-    turns = min(probe.random_turns or choose_turn_limit(probe), run["max_turns"])
-    most = run.games.start.fresh_steps or values["steps"]
-    steps = min(most, max(_FRESH_TURNS // (turns * run.games.attempts), _FEWEST_FRESH_STEPS))
-    yield Choice("the length of this game's episodes", {"steps": steps})
-    if run["steps"] != steps:  # another length is taken whole
-        del values["early_stopping"]
-    if getattr(load_algorithm(algorithm).defaults, "scale", None) == "group":
-        reason = "divided by its group's deviation, a small cost weighs as much as a win"
-        yield Choice(reason, {"options": {"scale": "none"}})
-    if base_name(algorithm) == "r3l":
-        reason = "with a fixed advantage for each win, the first lucky command takes over"
-        yield Choice(reason, {"options": {"success_advantage": None}})
-    if base_name(algorithm) == "raft":
-        yield Choice("RAFT learns nothing from a defeat", {"uniform_kl": _RAFT_UNIFORM_KL})
-
-
-def play_record(run: Draft) -> Iterator[Choice]:
+def play_record(run: Draft) -> None:
     """A trained model keeps its prompt and its way of choosing commands."""
-    recorded = _read_play(run)
-    recorded.pop("temperature", None)  # see `exploration`
-    yield Choice(RECORDED, recorded)
-
-
-def recorded_play(run: Draft) -> Iterator[Choice]:
-    """Where nothing else is chosen, a model still plays as it was trained to."""
-    if run.kind.own_algorithm:
-        return
-    turns = read_record(run).in_env(run["env"] or "").max_turns
-    yield Choice(RECORDED, _read_play(run) | ({"max_turns": turns} if turns else {}))
-    if run["template"] == NATIVE:
-        yield Choice("the template", {"max_new_tokens": choose_native_limit(run["model"])})
-
-
-def _read_play(run: Draft) -> dict[str, Any]:
-    record = read_record(run)
-    recites = bool(run["datasets"]) and imitates(run["algorithm"])  # always bare
-    asks_rows = bool(run["datasets"] or run["env"] == QUESTIONS_ENV) and not recites
-    values = record.agent_kwargs(on_file=asks_rows)
+    record = run.play_record
+    asks_rows = (run["datasets"] or run["env"] == QUESTIONS_ENV) and not _recites(run)
+    values = record.agent_kwargs(on_file=bool(asks_rows))
     values.pop("stop_scores", None)  # a new run looks for more
+    values.pop("temperature", None)  # see `exploration`
     if asks_rows and record.instruction is not None:
         values["env_kwargs"] = {"instruction": record.instruction}
-    return values
+    run.fill(RECORDED, **values)
 
 
-def reply_format(run: Draft) -> Iterator[Choice]:
+def recorded_play(run: Draft) -> None:
+    """Where nothing else is chosen, a model still plays as it was trained to."""
+    play_record(run)
+    if (temperature := run.play_record.temperature) is not None:
+        run.fill(RECORDED, temperature=temperature)
+    if turns := run.play_record.in_env(run["env"] or "").max_turns:
+        run.fill(RECORDED, max_turns=turns)
+    if run["template"] == NATIVE:
+        run.fill("the template", max_new_tokens=choose_native_limit(run.model))
+
+
+def _recites(run: Draft) -> bool:
+    """Return whether a run imitates the rows of files, which are always asked bare."""
+    return bool(run["datasets"]) and imitates(run["algorithm"])
+
+
+def reply_format(run: Draft) -> None:
     """The model and the game decide whether commands are chosen, and the prompt."""
-    if _find_tuning(run):
-        return
-    model = run.model_facts
+    model = look_at_model(run.model)
     is_chat = model.template.by_family
-    if run.is_open("choose") and not _writes_commands(run):
+    if run.is_open("choose") and not model.writes_commands:
         template = run.peek("template") or ("brief" if is_chat else model.template.name)
         if lists := _measure_lists(run, template):
-            way = _choose_way(lists, has_engines=bool(run.peek("engines")))
-            if _is_sharded_trl(run):
-                way = not run.peek("engines")
-            yield Choice("the model's size and the game's lists of commands", {"choose": way})
-    if is_chat:
-        yield Choice("whether a chat model chooses from a list", {"template": _find_template(run)})
-
-
-def reply_limit(run: Draft) -> Iterator[Choice]:
-    """A reply gets the tokens that this model needs for a command or an answer."""
-    if _find_tuning(run) or not run.is_open("max_new_tokens"):
+            reason = "the model's size and the game's lists of commands"
+            run.fill(reason, choose=_choose_way(run, lists))
+    if not is_chat:
         return
-    model, probes = run.model_facts, _probe_games(run)
+    template = None  # the model and its record decide
+    if run["choose"]:  # such a reply has no thought, so a prompt that asks for one costs tokens
+        template = "brief"
+    elif suits_native(run.model) and run["reward_function"]:  # it may look for think tags
+        template = "chat"
+    elif suits_native(run.model) and not _recites(run):
+        template = NATIVE
+    run.fill("whether a chat model chooses from a list", template=template)
+
+
+def reply_limit(run: Draft) -> None:
+    """A reply gets the tokens that this model needs for a command or an answer."""
+    if not run.is_open("max_new_tokens"):
+        return
+    model, probes, has_gpu = look_at_model(run.model), run.games.probes, run.machine.gpus > 0
     template = find_template(run["template"] or model.template.name)
     is_answer = any(p.tag == "answer" for p in probes) and not Games(run.games[:1]).have_lists
-    has_gpu = find_machine(run).gpus > 0
     is_long = is_answer and template.by_family and model.parameters >= LARGE_MODEL
     if (template.name == NATIVE or is_long) and not run["choose"]:
-        tokens = choose_native_limit(run["model"], is_answer=is_answer, has_gpu=has_gpu)
+        tokens = choose_native_limit(run.model, is_answer=is_answer, has_gpu=has_gpu)
     elif template.by_family and not run["choose"]:
         tokens = 512 if has_gpu else 256
     else:
         said = (write_reply(template, text, p.tag, ()) for p in probes for text in p.replies)
         listed = (count for sizes in _measure_lists(run, template.name) for count, _ in sizes)
         tokens = 8 * math.ceil((2 * max((*map(model.count, said), *listed), default=0) or 32) / 8)
-    limit = {"max_new_tokens": min(tokens, model.context // 4)}
-    yield Choice("the length of this model's replies in this game", limit)
+    reason = "the length of this model's replies in this game"
+    run.fill(reason, max_new_tokens=min(tokens, model.context // 4))
 
 
 def _is_sharded_trl(run: Draft) -> bool:
@@ -217,32 +198,11 @@ def _is_sharded_trl(run: Draft) -> bool:
     return run.peek("backend") == "trl" and (has_ranks or bool(run.peek("engines")))
 
 
-def _probe_games(run: Draft) -> list[Probe]:
-    return [probe_environment(*game) for game in run.games] or [Probe(limit=1)]
-
-
-def _writes_commands(run: Draft) -> bool:
-    return run.model_facts.template.by_family and run.model_facts.parameters >= WRITES_COMMANDS
-
-
-def _find_template(run: Draft) -> str | None:
-    """Return the template of a chat model; None leaves it to the model and its record."""
-    # Rows are imitated bare, and a user's reward may look for the think tags that `chat` asks for.
-    has_format = run["reward_function"] or (run["datasets"] and imitates(run["algorithm"]))
-    is_native = not has_format and suits_native(run["model"])
-    # A restricted reply has no thought, so a prompt that asks for one only costs tokens.
-    if run["choose"]:
-        return "brief"
-    if run["reward_function"] and suits_native(run["model"]):
-        return "chat"
-    return NATIVE if is_native else None
-
-
 def _measure_lists(run: Draft, template_name: str) -> list[list[tuple[int, int]]]:
     """Return the tokens and words of each command as the model would write it, state by state."""
-    model, template = run.model_facts, find_template(template_name)
+    model, template = look_at_model(run.model), find_template(template_name)
     sizes = []
-    for probe in _probe_games(run):
+    for probe in run.games.probes:
         for commands in filter(None, probe.lists):
             listed = commands[: _MOST_SCORED + 1]
             replies = (write_reply(template, command, probe.tag, listed) for command in listed)
@@ -250,13 +210,15 @@ def _measure_lists(run: Draft, template_name: str) -> list[list[tuple[int, int]]
     return sizes
 
 
-def _choose_way(lists: Sequence[Sequence[tuple[int, int]]], *, has_engines: bool) -> bool | str:
+def _choose_way(run: Draft, lists: list[list[tuple[int, int]]]) -> bool | str:
     """Return the value of `choose` for lists of commands with these sizes.
 
     A softmax over summed log-probs favours commands with few tokens, most of all where the model
     spells unknown words in pieces. Choosing token by token does not, but vLLM cannot do it.
     """
-    if has_engines:
+    if _is_sharded_trl(run):
+        return not run.peek("engines")
+    if run.peek("engines"):
         return "whole"
     tokens = [[count for count, _ in sizes] for sizes in lists]
     pieces = [[count / max(words, 1) for count, words in sizes] for sizes in lists]
@@ -266,74 +228,69 @@ def _choose_way(lists: Sequence[Sequence[tuple[int, int]]], *, has_engines: bool
     return True if is_biased or max(map(len, lists)) > _MOST_SCORED else "whole"
 
 
-def exploration(run: Draft) -> Iterator[Choice]:
+def exploration(run: Draft) -> None:
     """A small model that chooses from lists needs help to keep trying other commands."""
-    algorithm, model, games = base_name(run["algorithm"]), run["model"], run.games
+    algorithm, model, games = base_name(run["algorithm"]), run.model, run.games
     if algorithm == "r3l":
-        yield read_case("retries")
+        run.fill_case("retries")
     if run["correction"] != "none" and algorithm.startswith("r3l"):
-        yield Choice("R3L's correction needs it", {"temperature": 1.0})
+        run.fill("R3L's correction needs it", temperature=1.0)
     if model in PRETRAINED and run["choose"] and games.have_lists and not imitates(algorithm):
-        is_new = games.start.is_new
-        if is_new:
-            yield read_case("new_game")
-        if algorithm in ("raft", "raft-pp") and (is_new or not _find_tuning(run)):
-            yield read_case("rare_wins")
-    if temperature := read_record(run).temperature:
-        yield Choice(RECORDED, {"temperature": temperature})
+        if games.start.is_new:
+            run.fill_case("new_game")
+        if algorithm in ("raft", "raft-pp") and (games.start.is_new or not find_tuning(run)):
+            run.fill_case("rare_wins")
+    if temperature := run.play_record.temperature:
+        run.fill(RECORDED, temperature=temperature)
     chooses = run["choose"] in (True, "true", "whole") and run["agent"] == "zeroshot"
-    if not (chooses and learns_from_rewards(algorithm) and suits_native(model)):
-        return
-    if games.have_lists and not _writes_commands(run):
-        yield read_case("small_chat_model")
+    explores = chooses and learns_from_rewards(algorithm) and games.have_lists
+    if explores and suits_native(model) and not look_at_model(run.model).writes_commands:
+        run.fill_case("small_chat_model")
 
 
-def run_size(run: Draft) -> Iterator[Choice]:
+def run_size(run: Draft) -> None:
     """The cost of an episode on this machine decides the batch and the steps."""
-    if imitates(run["algorithm"]) or _find_tuning(run):
+    if imitates(run["algorithm"]):
         return
     updates = max(_read_algorithm(run).get("warmup_updates", 0), _WARMUP_UPDATES)
-    yield Choice("AdamW's first updates are large", {"warmup_updates": updates})
-    if not run.is_open("steps", "group_size", "groups_per_step"):
+    run.fill("AdamW's first updates are large", warmup_updates=updates)
+    if not any(map(run.is_open, ("steps", "group_size", "groups_per_step"))):
         return
     turns = run["max_turns"] if run.games else 1
-    turns = min(turns, 2 * max(probe.random_turns or turns for probe in _probe_games(run)))
+    turns = min(turns, 2 * max(probe.random_turns or turns for probe in run.games.probes))
     turns *= run.games.attempts
-    if find_machine(run).gpus:
+    if run.machine.gpus:
         episodes, steps = 256, 200
-    elif run.model_facts.parameters < SMALL_MODEL:
+    elif look_at_model(run.model).parameters < SMALL_MODEL:
         episodes, steps = min(max(512 // turns // 8 * 8, 16), 128), 80
     else:
         cost = turns * (1 if run["choose"] else math.ceil(run["max_new_tokens"] / 32))
         episodes, steps = min(max(128 // cost // 8 * 8, 8), 128), 20
     reason = "the cost of an episode on this machine"
     if base_name(run["algorithm"]) == "ppo":
-        yield Choice("a critic needs no other attempt", {"group_size": 1})
-    yield Choice(reason, {"group_size": 8 if episodes >= 32 else 4, "steps": steps})
-    yield Choice(reason, {"groups_per_step": max(episodes // run["group_size"], 1)})
+        run.fill("a critic needs no other attempt", group_size=1)
+    run.fill(reason, group_size=8 if episodes >= 32 else 4, steps=steps)
+    run.fill(reason, groups_per_step=max(episodes // run["group_size"], 1))
 
 
-def learning_rate(run: Draft) -> Iterator[Choice]:
+def learning_rate(run: Draft) -> None:
     """The model's size decides whether an adapter learns, and how fast."""
-    if _find_tuning(run) or follows_recipe(run):
-        return
-    name, card = run["model"], find_machine(run).gpu_bytes
-    parameters = run.model_facts.parameters
+    parameters, card = look_at_model(run.model).parameters, run.machine.gpu_bytes
     is_alone = run["learner_ranks"] == 1 and not (run["offload"] or run["trained_layers"])
     if card and is_alone and parameters * _BYTES_PER_WEIGHT > 0.7 * card:
-        yield Choice("all weights would not fit the GPU", {"lora_rank": ADAPTER_RANK})
+        run.fill("all weights would not fit the GPU", lora_rank=ADAPTER_RANK)
     rate = reinforcement_rate(parameters, adapter=bool(run["lora_rank"]))
     if imitates(run["algorithm"]):
-        usual = _IMITATION_RATES.get(name, _IMITATION_RATE)
-        rate = imitation_rate(name, adapter=bool(run["lora_rank"])) or usual
-    yield Choice("the model's size", {"learning_rate": rate})
+        usual = _IMITATION_RATES.get(run.model, _IMITATION_RATE)
+        rate = imitation_rate(run.model, adapter=bool(run["lora_rank"])) or usual
+    run.fill("the model's size", learning_rate=rate)
 
 
-def algorithm_defaults(run: Draft) -> Iterator[Choice]:
+def algorithm_defaults(run: Draft) -> None:
     """What is left has the values of the algorithm's own preset."""
     episodes = 16 if run.games.are_fixed else 100
-    yield Choice("how much the game's episodes differ", {"verdict_episodes": episodes})
-    yield Choice("usual for this algorithm", {"steps": 200, **_read_algorithm(run)})
+    run.fill("how much the game's episodes differ", verdict_episodes=episodes)
+    run.fill("usual for this algorithm", **{"steps": 200, **_read_algorithm(run)})
 
 
 def _read_algorithm(run: Draft) -> Mapping[str, Any]:

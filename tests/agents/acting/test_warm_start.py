@@ -17,7 +17,7 @@ from pz_agents.acting.warm_start.policy import WEIGHTS_FILE, WarmPolicy
 from pz_agents.acting.warm_start.validation import is_clear_lead
 from pz_agents.algorithms import find_trainer
 from pz_agents.priorzero.agent import PriorZeroAgent
-from pz_agents.settings.earlier_runs import change_settings
+from pz_agents.settings.sources import change_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_agents.unizero.agent import UniZeroAgent

@@ -13,7 +13,7 @@ from pz_agents.algorithms.rows import rewards_of, rows_of, rows_with
 from pz_agents.algorithms.turns import note_settings, split_turns, turn_returns, turn_scores
 from pz_agents.learner.policy import split_by_turns
 from pz_agents.settings import resolve
-from pz_agents.settings.ignored import list_ignored
+from pz_agents.settings.report import list_ignored
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Sample, Step, Trajectory

@@ -18,7 +18,7 @@ from pz_agents.errors import WrongAgentError
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.sdk.loading import complete_name, load_agent
 from pz_agents.settings import resolve
-from pz_agents.settings.earlier_runs import read_settings
+from pz_agents.settings.sources import read_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of
 from pz_agents.tune import trial_settings

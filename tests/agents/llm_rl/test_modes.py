@@ -27,7 +27,7 @@ from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.modes import explore, train_both
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.store import encode
-from pz_agents.settings.earlier_runs import read_settings
+from pz_agents.settings.sources import read_settings
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train

@@ -13,6 +13,8 @@ from pz_agents.algorithms import TRAINERS, load_trainer
 from pz_agents.config import has_place, merge_settings, set_nested
 from pz_agents.config.origins import flatten_settings
 from pz_agents.settings import resolve
+from pz_agents.settings.report import list_remarks
+from pz_agents.settings.sources import change_settings
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
 from pz_envs.errors import ConfigError
@@ -164,6 +166,23 @@ def test_whole_number_may_be_text_or_float(algorithm, values, form):
     given = {"algorithm": algorithm, "env": LINE, "model": "tiny"}
     written = json.loads(json.dumps(values), parse_int=form)
     assert resolve(given | written) == resolve(given | values)
+
+
+@pytest.mark.parametrize("algorithm", ["grpo", "priorzero", "planner"])
+def test_game_in_envs_without_a_name_is_refused(algorithm):
+    with pytest.raises(ConfigError, match=r"`envs\.0\.env` is missing"):
+        resolve({"algorithm": algorithm, "env": LINE, "envs": [{"weight": 2}]})
+
+
+def test_frozen_prior_warns_of_an_adapter_given_as_a_mapping():
+    given = {"algorithm": "priorzero", "env": LINE, "model": "mini", "preset": "cpu"}
+    settings = resolve(given | {"language_learner": {"lora_rank": {"r": 4}}})
+    assert "ignores `language_learner.lora_rank.r`" in "".join(list_remarks(settings))
+
+
+def test_stored_run_takes_a_whole_number_as_text():
+    saved = resolve({"algorithm": "grpo", "env": LINE})
+    assert change_settings(saved, {"eval_episodes": "12"}).eval_episodes == 12
 
 
 def test_section_of_another_variant_names_the_setting():

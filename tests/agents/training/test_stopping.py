@@ -17,7 +17,7 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 import pz_agents
 from pz_agents.errors import AgentError
-from pz_agents.settings.earlier_runs import change_settings, read_settings
+from pz_agents.settings.sources import change_settings, read_settings
 from pz_agents.training import checkpoint
 from pz_agents.training.ending import advise_training_on, read_ending
 from pz_agents.training.metrics import (

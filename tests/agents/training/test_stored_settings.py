@@ -16,8 +16,8 @@ from pz_agents.models import tiny_folder
 from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.sdk import load_agent
 from pz_agents.settings import presets, resolve
-from pz_agents.settings.earlier_runs import read_settings
 from pz_agents.settings.rules import policy
+from pz_agents.settings.sources import read_settings
 from pz_agents.training import run
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings

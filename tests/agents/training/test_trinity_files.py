@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.config import set_nested
-from pz_agents.settings.trinity import explain_trinity_file
+from pz_agents.settings.trinity import Translation
 
 TASKS = "buffer.explorer_input.taskset"
 
@@ -18,7 +18,7 @@ def explain(kind="grpo", workflow="", tasks="alfworld", **keys):
     keys |= {"algorithm.algorithm_type": kind, f"{TASKS}.name": tasks}
     for key, value in {**keys, "buffer.explorer_input.default_workflow_type": workflow}.items():
         set_nested(file, key, value)
-    return explain_trinity_file(file)
+    return Translation(file).explain()
 
 
 def settings_in(answer):
