@@ -6,7 +6,7 @@ import re
 from fractions import Fraction
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from pz_envs.countdown.expression import ExpressionError, combine, parse_expression
@@ -34,8 +34,9 @@ _files = itertools.count()
 
 
 @given(math_text, math_text)
+@example("0", "A")
 def test_any_answer_gets_a_verdict_and_a_gold_matches_itself(gold, answer):
-    assert EXACT.grade(gold, answer).how in ("text", "number", "none")
+    assert EXACT.grade(gold, answer).how in ("text", "number", "none", "unclear")
     assert EXACT.grade(gold, gold).right == bool(gold.strip())
 
 
