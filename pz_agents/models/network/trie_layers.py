@@ -59,9 +59,9 @@ class TrieLayers:
     def __init__(self, network: Any, trie: Trie, device: torch.device) -> None:
         self._trie, self._device = trie, device
         modules = list(network.modules())
-        self._configs = {id(part.config): part.config for part in modules if _has_attention(part)}
+        self._configs = {id(part.config): part.config for part in modules if has_attention(part)}
         layers = decoder_layers(network)
-        self._mixers = [part for layer in layers for part in layer.modules() if _is_mixer(part)]
+        self._mixers = [part for layer in layers for part in layer.modules() if is_mixer(part)]
         ids, self._positions, _, self._ends = (torch.from_numpy(part).to(device) for part in trie)
         self.inputs = {"input_ids": ids[None], "position_ids": self._positions[None]}
         self.windows: set[int] = set()
@@ -213,11 +213,11 @@ def _trie_agrees(network: Any, dtype: torch.dtype) -> bool:
     return agree(logits[paths], expected, dtype)
 
 
-def _has_attention(module: Any) -> bool:
+def has_attention(module: Any) -> bool:
     return hasattr(getattr(module, "config", None), "_attn_implementation")
 
 
-def _is_mixer(module: Any) -> bool:
+def is_mixer(module: Any) -> bool:
     """Return whether a module is a recurrent or convolutional layer with a place in the cache."""
     convolves = any(isinstance(part, torch.nn.Conv1d) for part in module.children())
     return convolves and hasattr(module, "layer_idx")
@@ -244,7 +244,7 @@ def _attend(
     scale = queries.shape[-1] ** -0.5 if scaling is None else scaling
 
     def attend(block: _Block, *parts: Tensor) -> Tensor:
-        return _attend_block(layers.visible(block, sliding_window), scale, softcap, *parts)
+        return attend_block(layers.visible(block, sliding_window), scale, softcap, *parts)
 
     device = queries.device.type
     dtype = torch.get_autocast_dtype(device) if torch.is_autocast_enabled(device) else values.dtype
@@ -254,7 +254,7 @@ def _attend(
     return mixed.transpose(1, 2).contiguous(), None
 
 
-def _attend_block(
+def attend_block(
     seen: Tensor,
     scale: float,
     softcap: float | None,
