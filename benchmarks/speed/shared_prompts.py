@@ -18,7 +18,6 @@ import torch
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
 from pz_agents.algorithms.rows import TrainRow
-from pz_agents.learner import shared_prefixes
 from pz_agents.learner.critic import policy_and_critic
 from pz_agents.learner.policy import RowUpdater
 from pz_agents.models.transformers import default_device
@@ -84,7 +83,7 @@ def main() -> None:
     rows = make_rows(**vars(parser.parse_args()))
     print(f"{'':8}{'padded':>8}{'trie':>8}{'share':>8}{'gradient error':>16}")
     for padded, shared in zip(make_updaters(), make_updaters(), strict=True):
-        with mock.patch.object(shared_prefixes, "LEAST_SAVED_SHARE", math.inf):
+        with mock.patch.object(padded, "_networks", ()):
             many, expected = measure(padded, rows)
         few, gradient = measure(shared, rows)
         error = (gradient - expected).norm() / expected.norm()

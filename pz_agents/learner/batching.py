@@ -2,7 +2,8 @@
 
 Rows are sorted by length and cut where padding and the fixed cost of one more micro-batch add up to
 the least. No micro-batch of several rows exceeds the budget. When memory runs out, the gradients
-are dropped and the update starts again with half the budget, or with its longest row cut.
+are dropped and the update starts again: with recomputation, with half the budget, or with its
+longest row cut.
 """
 
 import gc
@@ -86,6 +87,11 @@ class Batcher:
     longest: int
     out_of_memory: int
 
+    @property
+    def recomputes(self) -> bool:
+        """Whether the layers' activations are computed again for the gradients, and not kept."""
+        return False
+
     def length(self, row: Any) -> int:
         """Return how much a row takes of the budget of a micro-batch."""
         return 1
@@ -149,12 +155,16 @@ class Batcher:
         return self.size([step.rows[number] for number in part])
 
     def _make_room(self, step: Step) -> None:
-        """Forget what was added up so far, and shrink the largest micro-batch of ``step``."""
+        """Forget what was added up so far, and let the next try at ``step`` take less memory."""
         self.module.zero_grad(set_to_none=True)
         gc.collect()
         if self.device.type == "cuda":
             torch.cuda.empty_cache()
+        recomputed = self.recomputes
         self.out_of_memory += 1
+        if self.recomputes and not recomputed:
+            announce("memory ran out; activations are recomputed from now on")
+            return
         parts = [part for share in self._deal(step.rows, step.indices) for part in share]
         tokens, rows = max((self._padded(step, part), len(part)) for part in parts)
         if rows > 1:

@@ -135,7 +135,11 @@ class ImitatingUpdater(PolicyUpdater):
                 replace(row, choices=tuple((start, listed[:1]) for start, listed in row.choices))
                 for row in rows
             ]
-        places = [(row, column) for row, column in batch.predicting.nonzero().tolist()]
+        places = [
+            (index, column)
+            for index, row in enumerate(rows)
+            for column in np.flatnonzero(row.mask[1:]).tolist()
+        ]
 
         def compute() -> tuple[Tensor, Tensor, Tensor]:
             trees = [tree_row(row) for row in rows]
@@ -143,7 +147,9 @@ class ImitatingUpdater(PolicyUpdater):
             if not places:
                 return tokens, tokens[:0], tokens[:0]
             sampling = (self.settings.temperature, self._entropy_gradient, batch.allowed)
-            return tokens, *pick_in_chunks(network, head, states, batch.ids[batch.mask], *sampling)
+            return tokens, *pick_in_chunks(
+                network, head, states, batch.sampled_ids, *sampling, arithmetic=self._arithmetic
+            )
 
         tokens, sampled, entropies = self.run(network, compute)
         self._command_tokens = tokens if is_trained else None

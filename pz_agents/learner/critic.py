@@ -6,6 +6,7 @@ transformers sequence classifier with one label, and is saved as one.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -28,10 +29,9 @@ from pz_agents.learner.policy import (
     group_numbers,
     micro_batch,
 )
-from pz_agents.learner.shared_prefixes import trie_pays
 from pz_agents.models import check_model, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import PRETRAINED
-from pz_agents.models._trie_scores import body_states
+from pz_agents.models._trie_scores import read_nodes
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import has_weights
 from pz_agents.models.network.architecture import states_at
@@ -139,11 +139,14 @@ class Critic(RowUpdater):
 
         The head ``score`` is read at the positions that predict sampled tokens.
         """
-        read = body_states if self._is_trie(batch.rows) and batch.mask.any() else states_at
+        body, arithmetic = self.module.base_model, self._arithmetic
 
         def compute() -> Tensor:
-            with torch.autocast(self.device.type, self.autocast, enabled=self.autocast is not None):
-                states = read(self.module, batch.predicting, input_ids=batch.ids)
+            with arithmetic.products(self.device):
+                if self._reads_tries() and len(batch.sampled_ids):
+                    states = read_nodes(body, partial(states_at, body), *batch.trie, arithmetic)
+                else:
+                    states = states_at(body, batch.predicting, input_ids=batch.ids)
                 values = self.module.score(states)
             return at_mask(values.float().squeeze(-1), batch.mask)
 
@@ -193,7 +196,7 @@ class Critic(RowUpdater):
         self.resume(restore_saved(saved, self.module, folder / "critic"), folder)
 
     def _shuffle(self, rows: Sequence[TrainRow]) -> NDArray[np.intp]:
-        """Shuffle whole groups where tries pay, so that only one mini-batch reads a prompt.
+        """Shuffle whole groups, so that only one mini-batch reads a prompt.
 
         A CPU shuffles rows: its runs repeat exactly, and stored cells have that order.
         """
@@ -201,7 +204,7 @@ class Critic(RowUpdater):
             return super()._shuffle(rows)
         groups = np.array(group_numbers(rows))
         count = int(groups.max(initial=-1)) + 1
-        if count < self.settings.policy_update_steps or not trie_pays(rows):
+        if count < self.settings.policy_update_steps or not self._reads_tries():
             return super()._shuffle(rows)
         return np.argsort(torch.randperm(count).numpy()[groups], kind="stable")
 

@@ -2,10 +2,9 @@
 
 The algorithm's loss is a pure function of each token's log-probs (``algorithms/losses.py``). What
 is done around it is here: log-probs of the network and of its reference, corrections where another
-engine or older weights sampled, and the KL that comes off the rewards. Rows are padded on the
-right, so that a causal network needs no attention mask: nothing that is trained comes after it.
-On a CPU, with ``choose=whole``, and where long prompts are shared, they form a trie instead, and
-what they share is computed once.
+engine or older weights sampled, and the KL that comes off the rewards. The rows of a micro-batch
+are read as a trie, without padding, so what they share is computed once. A network that cannot read
+tries gets them padded on the right, where a causal network needs no attention mask.
 """
 
 import copy
@@ -13,7 +12,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -42,10 +41,11 @@ from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.divergence import Divergences
 from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, is_engine_rounding, warn_of_gap
 from pz_agents.learner.logits import pick_in_chunks
-from pz_agents.learner.memory import advice, longest_row
+from pz_agents.learner.memory import PassLimits, advice, plan_passes
 from pz_agents.learner.muon import use_muon
 from pz_agents.learner.packing import FIELDS, MARKS, pack_rows, split_array, unpack_rows
-from pz_agents.learner.shared_prefixes import trie_batches, trie_pays, trie_shares, trie_size
+from pz_agents.learner.proof import prove_kernels
+from pz_agents.learner.shared_prefixes import trie_batches, trie_shares, trie_size
 from pz_agents.learner.uniform_kl import UniformDivergences
 from pz_agents.learner.unsampled import (
     MixedTotals,
@@ -57,9 +57,9 @@ from pz_agents.learner.unsampled import (
 )
 from pz_agents.learner.updater import Updater, freeze_below
 from pz_agents.learner.whole_choice import count_nodes, whole_log_probs
-from pz_agents.models._cpu import MOST_ROUNDED_WEIGHTS, rounding_gap
-from pz_agents.models._cpu.packed import packs
-from pz_agents.models._trie_scores import EXACT, Arithmetic, text_states
+from pz_agents.models import _gpu
+from pz_agents.models._cpu import LEAST_WIDTH, MOST_ROUNDED_WEIGHTS, rounding_gap
+from pz_agents.models._trie_scores import EXACT, Arithmetic, merge_texts, read_trie
 from pz_agents.models.network.architecture import (
     decoder_layers,
     head_is_plain,
@@ -67,7 +67,9 @@ from pz_agents.models.network.architecture import (
     split_at_switch,
     states_at,
 )
+from pz_agents.models.network.reply_trees import Integers
 from pz_agents.models.network.trie_layers import reads_tries
+from pz_agents.models.network.tries import Trie
 from pz_agents.models.weights.adapters import without_adapter
 from pz_agents.training.schedules import Schedule, StepSchedule
 from pz_agents.training.settings import RankSettings, TrainSettings, algorithm_options
@@ -100,7 +102,7 @@ class StepRows(Step):
     shares: NDArray[np.float64] | None = None
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class MicroBatch:
     """Some rows of a step, padded on the right to the longest; [B, L] unless said.
 
@@ -123,12 +125,23 @@ class MicroBatch:
 
     @property
     def predicting(self) -> Tensor:
-        """[B, L] True where the next token was sampled: the only shift there is."""
+        """[B, L] True where the next token was sampled."""
         return torch.nn.functional.pad(self.mask[:, 1:], (0, 1))
+
+    @cached_property
+    def trie(self) -> tuple[Trie, Integers]:
+        """The trie of the rows, and its nodes [N] that predict the sampled tokens."""
+        return merge_texts((row.ids for row in self.rows), (row.mask[1:] for row in self.rows))
+
+    @cached_property
+    def sampled_ids(self) -> Tensor:
+        """[N] the sampled tokens. They come from the host, so nothing waits for the device."""
+        ids = np.concatenate([row.ids[row.mask] for row in self.rows])
+        return _send(torch.from_numpy(ids).long(), self.ids.device)
 
     def stack(self, read: Callable[[TrainRow], NDArray[Any]]) -> Tensor:
         """Return [B, L] an array of each row."""
-        return side_by_side([read(row) for row in self.rows]).to(self.ids.device)
+        return _send(side_by_side([read(row) for row in self.rows]), self.ids.device)
 
     @property
     def extra(self) -> dict[str, Tensor]:
@@ -177,15 +190,20 @@ def micro_batch(
     chosen = [rows[number] for number in indices]
     allowed = _allowed_table(chosen)
     return MicroBatch(
-        indices=torch.from_numpy(np.asarray(indices, np.int64)).to(device),
-        ids=side_by_side([row.ids for row in chosen]).long().to(device),
-        mask=side_by_side([row.mask for row in chosen]).to(device),
-        log_probs=side_by_side([row.log_probs for row in chosen]).to(device),
-        advantages=side_by_side([row.advantages for row in chosen]).to(device),
-        groups=torch.tensor([groups[number] for number in indices], device=device),
-        allowed=None if allowed is None else torch.from_numpy(allowed).to(device),
+        indices=_send(torch.from_numpy(np.asarray(indices, np.int64)), device),
+        ids=_send(side_by_side([row.ids for row in chosen]).long(), device),
+        mask=_send(side_by_side([row.mask for row in chosen]), device),
+        log_probs=_send(side_by_side([row.log_probs for row in chosen]), device),
+        advantages=_send(side_by_side([row.advantages for row in chosen]), device),
+        groups=_send(torch.tensor([groups[number] for number in indices]), device),
+        allowed=None if allowed is None else _send(torch.from_numpy(allowed), device),
         rows=chosen,
     )
+
+
+def _send(tensor: Tensor, device: torch.device | None) -> Tensor:
+    """Return a tensor of the host on ``device``, without waiting for the work queued there."""
+    return tensor.to(device, non_blocking=True)
 
 
 def log_probs_of(
@@ -219,16 +237,15 @@ def log_probs_of(
             entropy_gradient=entropy_gradient,
             divergences=divergences,
         )
-    ids, where = batch.ids[batch.mask], batch.predicting
-    plain = head_is_plain(module)
+    ids, plain = batch.sampled_ids, head_is_plain(module)
     with arithmetic.products(ids.device):
         if packed and len(ids):
-            states, head = text_states(module, where, batch.ids, arithmetic)
+            states, head = read_trie(module, *batch.trie, arithmetic)
         elif plain:
-            states = states_at(module, where, input_ids=batch.ids)
+            states = states_at(module, batch.predicting, input_ids=batch.ids)
             head = module.get_output_embeddings()
         else:
-            states = logits_at(module, where, arithmetic.autocast, input_ids=batch.ids)
+            states = logits_at(module, batch.predicting, arithmetic.autocast, input_ids=batch.ids)
             head = torch.nn.Identity()
         chosen, entropy = pick_in_chunks(
             module,
@@ -239,6 +256,7 @@ def log_probs_of(
             entropy_gradient,
             batch.allowed,
             batch.token_masks,
+            arithmetic=arithmetic,
         )
         if divergences is not None:
             divergences.add_tokens(module, head, states, batch.mask.nonzero().cpu().numpy())
@@ -277,6 +295,7 @@ class RowUpdater(Updater):
 
     Attributes:
         cut_rows: the indices of the last step's rows that did not fit into memory whole.
+        is_fast: this process learns with a card's fast kernels, which have passed their proof.
     """
 
     _networks: Sequence[Any] = ()
@@ -287,9 +306,13 @@ class RowUpdater(Updater):
     ) -> None:
         self.cut_rows: set[int] = set()
         self.settings = settings
+        self.out_of_memory, self._limits = 0, PassLimits()
+        device = learning_device(module, settings)
+        if device.type == "cuda":
+            ranks = {"learner_ranks": shards.size} if shards else {}  # a rank sees one GPU
+            self._limits = plan_passes(settings.model_copy(update=ranks))
         if shards is not None:
-            for network in self._networks:
-                reads_tries(network)  # remembered: it cannot be tried on shards
+            self._reads_tries()  # remembered: it cannot be tried on shards
         course, warmup = settings.schedule, settings.warmup_updates
         schedule = Schedule(course, warmup, settings.steps * settings.updates_per_step)
         if settings.updates_by_turns:
@@ -298,7 +321,7 @@ class RowUpdater(Updater):
             module,
             learning_rate=settings.learning_rate,
             max_grad_norm=settings.max_grad_norm,
-            autocast=autocast_type(settings.precision, learning_device(module, settings), module),
+            autocast=autocast_type(settings.precision, device, module),
             lora_rank=settings.lora_rank,
             seed=settings.seed,
             schedule=schedule,
@@ -309,8 +332,32 @@ class RowUpdater(Updater):
             weight_decay=0.0,
             **adamw,
         )
-        if self.device.type == "cuda" and shards is None:
-            self.longest = longest_row(settings)
+        if shards is None:  # ranks get rows that are cut, and the budget
+            self.longest = self._limits.longest
+            self.budget = min(self.budget, self._limits.budget or self.budget)
+
+    def _choose_kernels(self) -> None:
+        networks = list(dict.fromkeys(self._networks))
+        self.is_fast = (
+            not self.delegates
+            and _gpu.has_kernels(self.device)
+            and self._reads_tries()
+            and prove_kernels(networks, self.device, self.autocast, recomputes=self.recomputes)
+        )
+        self._arithmetic = Arithmetic(
+            self.autocast,
+            sharded=self.shards is not None,
+            fast=self.is_fast,
+            compiles=self.is_fast and _gpu.is_worth_compiling(self.module),
+            keeps_logits=self._limits.keeps_logits,
+        )
+
+    @property
+    def recomputes(self) -> bool:
+        """Whether activations are recomputed: as set, or on a GPU where its memory demands it."""
+        if self.settings.gradient_checkpointing is not None:
+            return self.settings.gradient_checkpointing
+        return self.device.type == "cuda" and (self._limits.recomputes or self.out_of_memory > 0)
 
     def step_rows(
         self,
@@ -371,30 +418,28 @@ class RowUpdater(Updater):
 
     def size(self, rows: Sequence[TrainRow]) -> int:
         """Return the tokens that a micro-batch of ``rows`` takes."""
-        return trie_size(rows) if self._is_trie(rows) else super().size(rows)
+        return trie_size(rows) if self._reads_tries() else super().size(rows)
 
     def _reads_tries(self) -> bool:
         return bool(self._networks) and all(map(reads_tries, self._networks))
 
-    def _is_trie(self, rows: Sequence[TrainRow]) -> bool:
-        """Return whether a micro-batch is read as a trie: that pays, or only so does it fit."""
-        is_over_budget = len(rows) > 1 and super().size(rows) > self.budget > 0
-        return (is_over_budget or trie_pays(rows)) and self._reads_tries()
-
-    def _deal(self, rows: Sequence[TrainRow], indices: Indices) -> list[list[Indices]]:
-        """Return every rank's micro-batches; where tries pay, a prompt's rows stay together."""
-        chosen = [rows[number] for number in indices]
-        if not (trie_pays(chosen) and self._reads_tries()):
-            return super()._deal(rows, indices)
-        ranks, dealt = self.shards or self.team, []
-        for share in trie_shares(chosen, ranks.size if ranks else 1):
-            batches = self._trie_batches([chosen[number] for number in share])
-            dealt.append([indices[share[batch]] for batch in batches])
-        return dealt
-
-    def _trie_batches(self, rows: Sequence[TrainRow]) -> list[Indices]:
+    def make_microbatches(self, rows: Sequence[TrainRow]) -> list[Indices]:
+        """Return which rows make a micro-batch: in tries, those that begin alike."""
+        if not self._reads_tries():
+            return super().make_microbatches(rows)
         lengths = [len(row.ids) for row in rows]
         return split_at_switch(self.module, lengths, trie_batches(rows, self.budget))
+
+    def _deal(self, rows: Sequence[TrainRow], indices: Indices) -> list[list[Indices]]:
+        """Return every rank's micro-batches; in tries, a prompt's rows stay on one rank."""
+        ranks = self.shards or self.team
+        if not (ranks and len(indices) and self._reads_tries()):
+            return super()._deal(rows, indices)
+        chosen, dealt = [rows[number] for number in indices], []
+        for share in trie_shares(chosen, ranks.size):
+            batches = self.make_microbatches([chosen[number] for number in share])
+            dealt.append([indices[share[batch]] for batch in batches])
+        return dealt
 
     def cut(self, step: StepRows, tokens: int) -> None:
         """Keep the first ``tokens`` of every row; one without a sampled token there is left out.
@@ -528,19 +573,21 @@ class PolicyUpdater(RowUpdater):
         # TRL's `disable_dropout` is not enough: it misses the attention dropout of Llama and Qwen.
         module.eval()
         rounds_to_integers = rounding_gap(module) > 0  # asked before adapters and shards hide it
-        plain = shards is None and not settings.sharded and not settings.gradient_checkpointing
-        self._packs = plain and packs(module) and (reference is None or packs(reference))
-        chooses_whole = settings.choose == "whole"
-        self._shares_prefixes = self._packs or (chooses_whole and reads_tries(module))
+        is_plain = shards is None and not settings.sharded and not settings.gradient_checkpointing
+        self._is_wide_on_cpu = (
+            is_plain
+            and learning_device(module, settings).type == "cpu"
+            and getattr(getattr(module, "config", None), "hidden_size", 0) >= LEAST_WIDTH
+        )
         self._networks = [module] if reference is None else [module, reference]
-        # Beside so few tokens, AdamW tensor by tensor would be a good part of the update.
-        super().__init__(module, settings, shards, fused=self._packs or None)
+        # Beside a CPU's few tokens, AdamW tensor by tensor would be a good part of the update.
+        super().__init__(module, settings, shards, fused=self._is_wide_on_cpu or None)
         if settings.optimizer == "muon":
             weights = (weight for layer in decoder_layers(module) for weight in layer.parameters())
             use_muon(self.optimizer, [weight for weight in weights if weight.ndim == 2])
         self.place_reference(reference)
-        integers = settings.precision != "float32" and (self._packs or chooses_whole)
-        self._arithmetic = Arithmetic(self.autocast, integers, shards is not None)
+        if settings.precision != "float32" and (self._is_wide_on_cpu or settings.choose == "whole"):
+            self._arithmetic = self._arithmetic._replace(integers=True)
         is_exact = self.device.type == "cpu" and not (
             self.autocast or settings.engines or rounds_to_integers
         )
@@ -568,18 +615,6 @@ class PolicyUpdater(RowUpdater):
     def length(self, row: TrainRow) -> int:
         """Return the row's tokens, and those of the commands that it chose among whole."""
         return len(row.ids) + count_nodes(row.choices)
-
-    def make_microbatches(self, rows: Sequence[TrainRow]) -> list[NDArray[np.intp]]:
-        """Return which rows make a micro-batch: where they are packed, those that begin alike."""
-        if self._shares_prefixes:
-            return self._trie_batches(rows)
-        return super().make_microbatches(rows)
-
-    def size(self, rows: Sequence[TrainRow]) -> int:
-        """Return the tokens that a micro-batch of ``rows`` takes."""
-        if self._shares_prefixes:
-            return trie_size(rows)
-        return super().size(rows)
 
     def step_rows(
         self,
@@ -797,15 +832,18 @@ class PolicyUpdater(RowUpdater):
         divergences = Divergences(batch.rows, batch.mask, temperature) if is_taught else None
         if is_trained and self.settings.uniform_kl:
             divergences = UniformDivergences(batch.rows, batch.mask, temperature)
+        arithmetic = self._arithmetic
+        if self.out_of_memory:
+            arithmetic = arithmetic._replace(keeps_logits=False)
 
         def compute() -> tuple[Tensor, Tensor, Tensor | None]:
             log_probs, entropies = log_probs_of(
                 network,
                 batch,
                 temperature,
-                self._arithmetic,
+                arithmetic,
                 entropy_gradient=is_trained and self._entropy_gradient,
-                packed=self._packs or self._is_trie(batch.rows),
+                packed=self._reads_tries(),
                 divergences=divergences,
             )
             return log_probs, entropies, None if divergences is None else divergences.values

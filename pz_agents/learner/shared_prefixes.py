@@ -9,20 +9,6 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.learner.whole_choice import count_nodes
 from pz_agents.types import shared_length
 
-LEAST_SAVED_SHARE = 0.4
-"""Share of the tokens that a trie must save where padded rows are the usual way. Its attention
-needs a mask, which rules out flash attention."""
-
-LEAST_SAVED_TOKENS = 256
-"""Tokens that it must save for each row, on average."""
-
-
-def trie_pays(rows: Sequence[TrainRow]) -> bool:
-    """Return whether ``rows`` share so much that a trie is cheaper than padded rows."""
-    apart = sum(_added_tokens(None, row) for row in rows)
-    saved = apart - trie_size(rows)
-    return saved > 0 and saved >= max(LEAST_SAVED_SHARE * apart, LEAST_SAVED_TOKENS * len(rows))
-
 
 def trie_shares(rows: Sequence[TrainRow], ranks: int) -> list[NDArray[np.intp]]:
     """Return each rank's rows: those that begin alike, in tries of about equal size."""

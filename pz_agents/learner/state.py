@@ -116,7 +116,10 @@ class UpdaterState:
         for name, tensor in tensors.items():
             target = weight = self.module.get_parameter(name)
             if kind != "weights":
-                target = torch.zeros_like(tensor if kind == "step" else weight)
+                # Fused AdamW counts steps on the weight's device, and the other kinds on the host.
+                is_on_host = kind == "step" and not self.optimizer.defaults["fused"]
+                device = "cpu" if is_on_host else weight.device
+                target = torch.zeros_like(tensor if kind == "step" else weight, device=device)
                 self.optimizer.state[weight][kind] = target
             local_shard(target).copy_(tensor)
 

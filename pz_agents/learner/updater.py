@@ -15,15 +15,13 @@ import contextlib
 import logging
 import math
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 from torch import Tensor
-from torch.utils.checkpoint import checkpoint
 
 from pz_agents.algorithms.losses import Loss
 from pz_agents.errors import ModelError, PassTooLargeError, WrongModelError, is_out_of_memory
@@ -31,6 +29,7 @@ from pz_agents.learner.batching import Batcher, Step
 from pz_agents.learner.devices import learning_device
 from pz_agents.learner.state import UpdaterState
 from pz_agents.models.network.architecture import decoder_layers
+from pz_agents.models.network.trie_layers import recompute_layers
 from pz_agents.models.weights.adapters import add_adapter
 from pz_agents.runtime.deadline import check_deadline
 from pz_agents.training.schedules import Schedule
@@ -102,18 +101,17 @@ class Updater(Batcher, UpdaterState):
         self.shards = shards
         self.trains_adapter = bool(lora_rank)
         self.delegates = ranks is not None and ranks.sharded and shards is None
-        recomputes = ranks.gradient_checkpointing if ranks else False
-        self._recomputes = self.device.type == "cuda" if recomputes is None else recomputes
         if shards is None and (autocast is None or not (lora_rank or self.delegates)):
             module.float()
         if lora_rank:
             self._add_adapter(lora_rank, derive_seed(seed, "lora") % 2**31)
+        self._choose_kernels()
         if shards is not None:
             shards.add(module, autocast)
         if ranks is not None:
             adamw["foreach"] = False  # on a GPU it would take room for all weights once more
-        if shards is not None and ranks is not None and ranks.offload:
-            adamw["fused"] = True  # ten times as fast on a CPU
+        if ranks is not None and (self.device.type == "cuda" or (shards and ranks.offload)):
+            adamw["fused"] = True  # with ``offload`` it steps on a CPU, ten times as fast
         self.optimizer = torch.optim.AdamW(
             [dict(group) for group in parameters]
             if parameters
@@ -220,7 +218,7 @@ class Updater(Batcher, UpdaterState):
         self._sums.clear()
         parts = self.parts(step.rows, step.indices)
         try:
-            with _recompute(self.module) if self._recomputes else contextlib.nullcontext():
+            with recompute_layers(self.module) if self.recomputes else contextlib.nullcontext():
                 for number, (part, counts) in enumerate(parts, 1):
                     check_deadline()
                     with self._pass(is_last=number == len(parts)):
@@ -301,6 +299,9 @@ class Updater(Batcher, UpdaterState):
     def _add_adapter(self, rank: int | Mapping[str, Any], seed: int) -> None:
         add_adapter(self.module, rank, seed)
 
+    def _choose_kernels(self) -> None:
+        """Decide how passes compute. ``module`` has its adapter now, and is not sharded yet."""
+
 
 def freeze_below(module: torch.nn.Module, count: int) -> None:
     """Freeze all of a language model but its top ``count`` decoder layers.
@@ -317,23 +318,3 @@ def freeze_below(module: torch.nn.Module, count: int) -> None:
     module.requires_grad_(False)
     for layer in layers[-count:]:
         layer.requires_grad_(True)
-
-
-@contextlib.contextmanager
-def _recompute(module: torch.nn.Module) -> Iterator[None]:
-    """Keep only what goes into each layer, and compute the rest again for the gradients.
-
-    The model's own switch for this acts in training mode alone, and so would its dropout.
-    """
-    from pz_agents.models.network.trie_layers import recompute_contexts
-
-    layers = decoder_layers(module)
-    for layer in layers:
-        layer.forward = partial(
-            checkpoint, layer.forward, use_reentrant=False, context_fn=recompute_contexts
-        )
-    try:
-        yield
-    finally:
-        for layer in layers:
-            del layer.forward

@@ -94,7 +94,14 @@ def whole_log_probs(
         ids = on_device([rows[row].ids[column] for row, column in free.tolist()])
         masks = [rows[row].token_masks.get(column) for row, column in free.tolist()]
         picked = pick_in_chunks(
-            module, head, states, ids, temperature, entropy_gradient, masks=masks
+            module,
+            head,
+            states,
+            ids,
+            temperature,
+            entropy_gradient,
+            masks=masks,
+            arithmetic=arithmetic,
         )
         log_probs, entropies = torch.cat([log_probs, picked[0]]), torch.cat([entropies, picked[1]])
 

@@ -440,7 +440,8 @@ def take_precision(
 ) -> None:
     """Let a model in this process compute in the run's ``precision``; an engine keeps its own.
 
-    A 16-bit model stays so, unless it ``is_trained`` or the precision is float32.
+    A 16-bit model stays so, unless it ``is_trained`` or the precision is float32. On a GPU its KV
+    cache gets the room that a training's memory plan leaves.
     """
     if getattr(model, "is_mapped", False) and not is_trained and settings.precision != "float32":
         return
@@ -448,6 +449,10 @@ def take_precision(
         from pz_agents.learner.devices import autocast_type
 
         model.autocast = autocast_type(settings.precision or "auto", model.network.device)
+        if model.network.device.type == "cuda" and isinstance(settings, TrainSettings):
+            from pz_agents.learner.memory import size_caches
+
+            size_caches(model, settings)
 
 
 def _group_id(number: int, place: int) -> str:

@@ -8,6 +8,9 @@ from pz_agents.types import Ids, LogProbs
 LOGITS = 2**26
 """Most logits that a pass holds at a time."""
 
+FUSED_CHUNKS = 4
+"""So many times ``LOGITS`` take about the same memory in the learner's fused kernel."""
+
 PASS_TOKENS = 8192
 """Most new tokens, padding included, that a GPU scores in one pass of several rows."""
 

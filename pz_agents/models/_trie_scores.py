@@ -9,18 +9,18 @@ the vocabulary head runs once for each node that predicts something. There are t
    Its memory is bounded too, but it reads a prompt again for each candidate.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from torch import Tensor
 from torch.nn.utils.rnn import pad_sequence
 from torch.utils.checkpoint import checkpoint
 
 from pz_agents.models import _cpu
-from pz_agents.models.network import candidates
 from pz_agents.models.network.architecture import head_is_plain, logit_rows, logits_at, states_at
 from pz_agents.models.network.reply_trees import Integers, TreeRow, reply_tree
 from pz_agents.models.network.trie_layers import TrieLayers, reads_tries
@@ -41,12 +41,18 @@ class Arithmetic(NamedTuple):
     integers: pz's CPU kernels may multiply in 16-bit integers, where their sampler does.
     sharded: the weights are spread over ranks, which must all make exactly one pass.
     rounded: keeps the frozen layers in integers between passes; see ``CompiledPass``.
+    fast: a card attends by FlexAttention, and takes log-probs in a fused kernel.
+    compiles: with ``fast``, the decoder layers are compiled.
+    keeps_logits: with ``fast``, there is room to keep all logits for the gradient.
     """
 
     autocast: torch.dtype | None = None
     integers: bool = False
     sharded: bool = False
     rounded: dict[Any, Any] | None = None
+    fast: bool = False
+    compiles: bool = False
+    keeps_logits: bool = False
 
     def products(self, device: torch.device) -> torch.autocast:
         """Return the context in which the network and its head run."""
@@ -84,9 +90,7 @@ def score_tries(
     targets = np.concatenate([tree.targets for _, tree in trees])
     distinct, sources = np.unique(sources, return_inverse=True)
     wanted = np.append(distinct, [nodes[row][column] for row, column in places]).astype(np.int64)
-    are_texts = len(trees) == len(rows) and not any(tree.owners.any() for _, tree in trees)
-    as_paths = are_texts and candidates.prefers_no_mask(network)
-    states, head = read_trie(network, trie, wanted, arithmetic, as_paths=as_paths)
+    states, head = read_trie(network, trie, wanted, arithmetic)
     log_probs = pick_targets(head, states[: len(distinct)], sources, targets, logit_rows(network))
     return log_probs, states[len(distinct) :], head
 
@@ -125,34 +129,25 @@ def text_states(
         input_ids: [B, L], padded on the right.
         arithmetic: of the pass.
     """
-    return read_trie(network, *merge_texts(where, input_ids), arithmetic)
+    texts = merge_texts(input_ids.cpu().numpy(), where.cpu().numpy())
+    return read_trie(network, *texts, arithmetic)
 
 
-def body_states(network: Any, where: Tensor, input_ids: Tensor) -> Tensor:
-    """Return ``text_states`` [N, H] of a network with any head, whose body ``reads_tries``."""
-    trie, wanted = merge_texts(where, input_ids)
-    layers = TrieLayers(network, trie, input_ids.device)
-    with layers.replace():
-        nodes = torch.from_numpy(wanted).to(input_ids.device)
-        return states_at(network, (0, nodes), **layers.inputs)
-
-
-def merge_texts(where: Tensor, input_ids: Tensor) -> tuple[Trie, Integers]:
-    """Return the trie of the texts, and its nodes [N] at ``where``."""
-    columns = [np.flatnonzero(row) for row in where.cpu().numpy()]
-    texts = zip(input_ids.cpu().numpy(), columns, strict=True)
-    trie, nodes = merge_rows([TreeRow(ids[: own.max(initial=-1) + 1], ()) for ids, own in texts])
+def merge_texts(texts: Iterable[Ids], where: Iterable[NDArray[np.bool_]]) -> tuple[Trie, Integers]:
+    """Return the trie of ``texts`` up to their last True in ``where``, and its nodes [N] there."""
+    columns = [*map(np.flatnonzero, where)]
+    pairs = zip(texts, columns, strict=True)
+    trie, nodes = merge_rows([TreeRow(ids[: own.max(initial=-1) + 1], ()) for ids, own in pairs])
     wanted = np.concatenate([row[own] for row, own in zip(nodes, columns, strict=True)])
     return trie, wanted
 
 
 def read_trie(
-    network: Any, trie: Trie, wanted: Integers, arithmetic: Arithmetic, *, as_paths: bool = False
+    network: Any, trie: Trie, wanted: Integers, arithmetic: Arithmetic
 ) -> tuple[Tensor, Head]:
     """Return the last hidden states [M, H] of the nodes ``wanted`` [M], and the head for them.
 
     Where the architecture does more than apply its head, the states are the logits already.
-    ``as_paths`` takes the third way, in which attention needs no mask.
     """
     device, head = network.device, network.get_output_embeddings()
     read: Callable[..., Tensor] = partial(states_at, network)
@@ -165,27 +160,22 @@ def read_trie(
         return states, partial(_apply_head, head, arithmetic)
     if not head_is_plain(network):
         read, head = partial(logits_at, network, autocast=arithmetic.autocast), torch.nn.Identity()
-    states = read_nodes(network, read, trie, wanted, arithmetic, as_paths=as_paths)
+    states = read_nodes(network, read, trie, wanted, arithmetic)
     return states, partial(_apply_head, head, arithmetic)
 
 
 def read_nodes(
-    network: Any,
-    read: Callable[..., Tensor],
-    trie: Trie,
-    wanted: Integers,
-    arithmetic: Arithmetic,
-    *,
-    as_paths: bool = False,
+    network: Any, read: Callable[..., Tensor], trie: Trie, wanted: Integers, arithmetic: Arithmetic
 ) -> Tensor:
     """Return ``read(where, **inputs)`` at the nodes ``wanted``, by the second or the third way."""
     device = network.device
-    if as_paths or not reads_tries(network):
+    if not reads_tries(network):
         with arithmetic.products(device):
             return _read_paths(read, trie, wanted, device, arithmetic.sharded)
-    layers = TrieLayers(network, trie, device)
+    layers = TrieLayers(network, trie, device, arithmetic.fast, arithmetic.compiles)
+    nodes = torch.from_numpy(wanted).to(device, non_blocking=True)
     with layers.replace(), arithmetic.products(device):
-        return read((0, torch.from_numpy(wanted).to(device)), **layers.inputs)
+        return read((0, nodes), **layers.inputs)
 
 
 def _apply_head(head: Head, arithmetic: Arithmetic, states: Tensor) -> Tensor:

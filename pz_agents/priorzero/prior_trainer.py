@@ -14,7 +14,7 @@ from pz_agents.cluster.placement import reserve_resources
 from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
 from pz_agents.learner.devices import autocast_type
-from pz_agents.learner.memory import prefix_cache_bytes, shortened_context
+from pz_agents.learner.memory import shortened_context, size_caches
 from pz_agents.learner.ranks import Team
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.models import KINDS, find_hub_weights, load_model, untrainable
@@ -73,10 +73,10 @@ class PriorTrainer:
         return self._load() if self.engines else self.model
 
     def _load(self) -> LanguageModel:
-        """Load the model on the default device, with the prefix cache that the plan allows."""
+        """Load the model on the default device, with the KV cache that the plan allows."""
         model = load_model(self.source)
         if isinstance(model, TransformersModel) and default_device().type != "cpu":
-            model.cache_bytes = prefix_cache_bytes(self.settings)
+            size_caches(model, self.settings)
         return model
 
     def draw_examples(

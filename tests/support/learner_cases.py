@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import torch
@@ -12,6 +13,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, Qwen2ForCausalLM
 
 from pz_agents.algorithms import grpo
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.learner.critic import policy_and_critic
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models._cpu import LEAST_WIDTH
 from pz_agents.training.settings import TrainSettings
@@ -100,6 +102,30 @@ def loss_of(**options):
 
 def updater(module, *, reference=None, loss=None, **changes) -> PolicyUpdater:
     return PolicyUpdater(module, settings(**changes), loss or loss_of(), reference)
+
+
+def tiny_updaters(architecture="qwen2", config=None, device="cpu", **changes):
+    """Return the updaters of a random network: the policy's, and the critic's if there is one."""
+    sizes = {"hidden_size": 48, "intermediate_size": 24, "num_hidden_layers": 3, "vocab_size": 320}
+    sizes |= {"num_attention_heads": 2, "num_key_value_heads": 1, "head_dim": 16}
+    sizes |= {"initializer_range": 0.1, **(config or {})}
+    torch.manual_seed(0)
+    module = AutoModelForCausalLM.from_config(AutoConfig.for_model(architecture, **sizes))
+    model = SimpleNamespace(network=module.to(device), origin=None)
+    policy, critic = policy_and_critic(settings(**changes), model)
+    if critic is None:
+        return [policy]
+    torch.nn.init.normal_(critic.module.score.weight)  # a head of zeros passes no gradient on
+    return [policy, critic]
+
+
+def update_gradient(updater, prompt) -> torch.Tensor:
+    """Return the gradient of one update on two groups with prompts of this length."""
+    rows = prompted_rows(prompt=prompt)
+    targets = dict.fromkeys(("values", "returns"), tuple(row.advantages for row in rows))
+    updater.module.zero_grad(set_to_none=True)
+    updater.accumulate(updater.step_rows(rows, targets))
+    return gradients(updater.module)
 
 
 def gradients(module) -> torch.Tensor:

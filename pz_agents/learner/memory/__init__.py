@@ -11,12 +11,13 @@ from pz_agents.learner.memory.footprint import PROMPT_TOKENS as PROMPT_TOKENS
 from pz_agents.learner.memory.footprint import USED_REPLY as USED_REPLY
 from pz_agents.learner.memory.footprint import PromptTokens as PromptTokens
 from pz_agents.learner.memory.footprint import size_text as size_text
+from pz_agents.learner.memory.plan import PassLimits as PassLimits
 from pz_agents.learner.memory.plan import Plan as Plan
-from pz_agents.learner.memory.plan import longest_row as longest_row
 from pz_agents.learner.memory.plan import parks_state as parks_state
 from pz_agents.learner.memory.plan import plan_memory as plan_memory
-from pz_agents.learner.memory.plan import prefix_cache_bytes as prefix_cache_bytes
+from pz_agents.learner.memory.plan import plan_passes as plan_passes
 from pz_agents.learner.memory.plan import shortened_context as shortened_context
+from pz_agents.learner.memory.plan import size_caches as size_caches
 from pz_agents.learner.memory.remedies import advice as advice
 from pz_agents.learner.memory.remedies import change_text as change_text
 from pz_agents.learner.memory.remedies import check_plan as check_plan

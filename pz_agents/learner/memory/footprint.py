@@ -7,6 +7,7 @@ a guess.
 
 import bisect
 import contextlib
+import copy
 import importlib.util
 from collections.abc import Iterator
 from dataclasses import replace
@@ -18,7 +19,7 @@ from pz_agents.learner.memory.shapes import MOST_TOKENS, shape_of
 from pz_agents.learner.workload import Workload, find_workload
 from pz_agents.models import find_recipe_model
 from pz_agents.models._choices import CANNOT_CHOOSE
-from pz_agents.models._scoring import LOGITS, PASS_TOKENS, PREFIX_BYTES
+from pz_agents.models._scoring import FUSED_CHUNKS, LOGITS, PASS_TOKENS
 from pz_agents.prompting.conversation import TEMPLATES
 from pz_agents.runtime._gpus import Machine
 from pz_agents.training.settings import (
@@ -48,8 +49,13 @@ STORED_BYTES = 12
 """Bytes on disk for each token that a training has played: its id, its log-prob, its text."""
 
 
-_SAMPLED_TOKENS = 32_768
-"""Tokens of a batch that transformers samples."""
+_SAMPLED_ROWS = 512
+"""Most rows of logits that pz's sampler holds on a GPU."""
+
+
+_BUSY_TOKENS = 4096
+"""Tokens of a micro-batch that keep a GPU busy. Down to these, smaller micro-batches are assumed to
+cost less time than recomputation."""
 
 
 _PREFILL_TOKENS = 8192
@@ -62,6 +68,9 @@ _ENGINE_BATCH = 256
 
 _GRAPH_BYTES = 10**9
 """An allowance for vLLM's CUDA graphs and attention workspace. It has not been measured."""
+
+
+_BESIDE_LEARNER = ("16-bit weights", "world model", "reward model", "teacher")
 
 
 LIBRARY_BYTES = 7 * 10**8
@@ -112,8 +121,10 @@ class Footprint:
         self.on_trl = settings.backend == "trl"
         self.uses_ddp = settings.sharded and not settings.trl.get("fsdp", True)
         self.sleeps = settings.colocate_all and not settings.batches_ahead and gpu
-        recomputes = settings.gradient_checkpointing
-        self.recomputes = gpu if recomputes is None else recomputes
+        self.may_recompute = gpu and settings.gradient_checkpointing is None
+        self.recomputes = self.may_recompute or bool(settings.gradient_checkpointing)
+        self.keeps_logits = False
+        self.is_fused = gpu and machine.bfloat16 and not self.on_trl
         # Bytes of a number in a model as it is loaded, and in a matrix product.
         self.loaded = 2 if gpu else 4
         usual = self.loaded if machine.bfloat16 else 4
@@ -143,6 +154,13 @@ class Footprint:
         if self.parks:
             tokens = max(self.row(settings.episode_turns), self.micro_batch())
             self.parks = sum(self.learner(tokens).values()) <= machine.usable
+        if self.may_recompute:
+            self.recomputes = False
+            tokens = max(self.row(settings.episode_turns), min(self.micro_batch(), _BUSY_TOKENS))
+            self.recomputes = sum(self.learner(tokens).values()) > machine.usable
+        if self.is_fused and not self.recomputes:
+            tokens, self.keeps_logits = self.peak_tokens(), True
+            self.keeps_logits = sum(self.learner(tokens).values()) <= machine.usable
 
     def episode(self, turns: int) -> int:
         """Return the tokens of an episode of ``turns`` whose replies are as long as they may be."""
@@ -161,6 +179,11 @@ class Footprint:
         settings = self.settings
         batch = self.row(settings.episode_turns) * settings.groups_per_step * settings.group_size
         return min(settings.max_tokens_per_microbatch or batch, batch)
+
+    def peak_tokens(self) -> int:
+        """Return the tokens of the largest micro-batch that the run is expected to take."""
+        tokens = max(self.row(self.settings.episode_turns), self.micro_batch())
+        return max(min(tokens, self.most_tokens()), self.row(1)) if self.machine.gpus else tokens
 
     def state(self) -> dict[str, int]:
         """Return what all ranks hold together, however long the rows are."""
@@ -210,7 +233,7 @@ class Footprint:
         kept = min(self.settings.trained_layers or shape.layers, shape.layers)
         kept *= state if self.recomputes else layer
         in_head = kept + 4 * state
-        logits = 14 * min(tokens * shape.vocabulary, LOGITS)
+        logits = self._logits(tokens)
         in_layer = kept + layer * self.recomputes + (2 if full or sharded else 4) * inner + state
         in_layer += 2 * scores  # their gradient, before and after the softmax
         head = size * shape.embedding * full
@@ -236,13 +259,24 @@ class Footprint:
             (size * shape.parameters * (self.on_trl and self.reference), logits),
         ]
 
+    def _logits(self, tokens: int) -> int:
+        """Return the bytes of the logits and their gradient, in the backward pass of the head."""
+        count = tokens * self.shape.vocabulary
+        plain = 14 * min(count, LOGITS)  # also on a card, for restricted tokens and for a teacher
+        if not self.is_fused:
+            return plain
+        chunk = min(count, FUSED_CHUNKS * LOGITS)
+        return max(plain, self.product * (chunk + (count if self.keeps_logits else chunk)))
+
     def _attention_scores(self, tokens: int) -> int:
         """Return the bytes of one layer's attention matrix, where a kernel writes it out.
 
-        On a GPU only torch's plain kernel takes grouped queries in float32.
+        On a GPU only torch's plain kernel takes grouped queries in float32. TRL's padded rows
+        meet it; a trie is read in blocks.
         """
         shape = self.shape
-        is_plain = self.machine.gpus > 0 and self.product == 4 and shape.keys < shape.queries
+        is_padded = self.machine.gpus > 0 and self.on_trl
+        is_plain = is_padded and self.product == 4 and shape.keys < shape.queries
         return is_plain * 4 * shape.heads * tokens * min(tokens, shape.context)
 
     def sampler(self, cached: int, read: int) -> dict[str, int]:
@@ -261,37 +295,54 @@ class Footprint:
         copies = 0 if settings.engines else players + (settings.sharded or self.load.is_frozen)
         return copies + self.load.copies
 
+    def shares_network(self) -> bool:
+        """Return whether pz's sampler plays on a GPU with the network that this process trains."""
+        settings = self.settings
+        is_apart = settings.engines or settings.sharded or self.load.is_frozen
+        return self.machine.gpus > 0 and not is_apart
+
+    def players(self) -> int:
+        """Return how many samplers share the first GPU's room for KV caches."""
+        return max(self.copies() + self.shares_network(), 1)
+
     def playing(self) -> dict[str, int]:
-        """Return what the first GPU holds while transformers plays on it, but the prefix cache."""
+        """Return what the first GPU holds while pz's sampler plays on it, but the KV caches."""
         settings = self.settings
         plays = not settings.engines or self.load.reads_states or self.load.copies
         if not (plays and self.machine.gpus):
             return {}
-        learner, batch = self.learner(1), self.sampler(_SAMPLED_TOKENS, PASS_TOKENS)
+        learner, passes = self.learner(1), self.sampler(0, PASS_TOKENS)
         kept = () if self.offload else ("weights", "optimizer", "reference")
+        if settings.batches_ahead:  # the update runs meanwhile
+            kept = tuple(rank := self.rank(self.peak_tokens()))
+            learner |= rank
         return {
             "learner": sum(learner.get(name, 0) for name in kept),
             "engine": self.engine_bytes * settings.colocate_all,
-            "copies": self.copies() * batch["weights"],
-            **{name: learner[name] for name in ("world model", "reward model", "teacher")},
-            "batch": batch["activations"] + batch["KV cache"],
+            "copies": self.copies() * passes["weights"],
+            **{name: learner[name] for name in _BESIDE_LEARNER},
+            "activations": self.players() * passes["activations"],
             # In the weights' type, in float32, and their log-softmax.
-            "logits": 10 * min(PASS_TOKENS * self.shape.vocabulary, LOGITS),
+            "logits": self.players() * 10 * _SAMPLED_ROWS * self.shape.vocabulary,
         }
 
-    def prefix_cache(self) -> tuple[int, float]:
-        """Return the bytes of the first GPU's prefix caches, and the share of slots that they hold.
+    def kv_cache(self) -> tuple[int, float]:
+        """Return the bytes that the first GPU's KV caches may take, and the share of slots in them.
 
-        A prior's cache takes the room that is left, up to twice what its slots are assumed to need.
+        They take the room that is left, and at least one episode for each sampler.
         """
         if not (playing := self.playing()):
             return 0, 1.0
-        if not self.load.slots:
-            return PREFIX_BYTES * max(self.copies(), 1), 1.0
+        room = max(self.machine.usable - sum(playing.values()), self.players() * self._episode_kv())
         prompt = self.sampler(min(self.prompts.first, self.shape.context), 0)["KV cache"]
-        needed = self.load.slots * prompt
-        room = max(self.machine.usable - sum(playing.values()), prompt)
-        return min(max(2 * needed, PREFIX_BYTES), room), min(room / needed, 1.0)
+        return room, min(room / max(self.load.slots * prompt, 1), 1.0)
+
+    def idle_cache(self) -> int:
+        """Return the bytes of KV caches that may stay on the first GPU during an update."""
+        return max(self.machine.usable - sum(self.learner(self.peak_tokens()).values()), 0)
+
+    def _episode_kv(self) -> int:
+        return self.sampler(self.episode(self.settings.episode_turns), 0)["KV cache"]
 
     def learner(self, tokens: int) -> dict[str, int]:
         """Return what the first rank's device holds: the rank, and models that play or judge."""
@@ -301,7 +352,9 @@ class Footprint:
         return {
             **self.rank(tokens),
             "engine": self.engine_bytes * awake,
-            "sampling": self.copies() * sum(self.sampler(_SAMPLED_TOKENS, 0).values()),
+            "sampling": self.copies() * (self.loaded * self.shape.parameters + self._episode_kv()),
+            # The sampler reads trained float32 weights from a copy in the type of the products.
+            "16-bit weights": 2 * self.trained[0] * (self.shares_network() and self.product == 2),
             "world model": self.load.world_model_bytes,
             "reward model": self.loaded * self.judge,
             "teacher": self.loaded * self.teacher + logits * bool(self.teacher),
@@ -415,7 +468,13 @@ class Footprint:
                 yield f"{who} needs {size_text(needed)} and has {size_text(limit)}"
 
     def longest_row(self) -> int:
-        """Return the most tokens of a micro-batch that fit a GPU."""
+        """Return the most tokens of a row that fit a GPU, if need be with recomputation."""
+        lean = copy.copy(self)
+        lean.recomputes, lean.keeps_logits = self.recomputes or self.may_recompute, False
+        return lean.most_tokens()
+
+    def most_tokens(self) -> int:
+        """Return the most tokens of a micro-batch that fit a GPU as planned."""
         return bisect.bisect_right(
             range(1, MOST_TOKENS + 1),
             self.machine.usable,

@@ -3,13 +3,12 @@
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory.footprint import Footprint, PromptTokens
 from pz_agents.learner.memory.shapes import Shape
 from pz_agents.models import find_hub_weights, is_hub_id
-from pz_agents.models._scoring import PREFIX_BYTES
 from pz_agents.runtime._gpus import Machine
 from pz_agents.training.settings import (
     RunSettings,
@@ -43,9 +42,10 @@ class Plan:
         problems: why the run cannot start; empty if it can.
         run_settings: of the whole run, where it has more than a language model.
         prompts: the prompt tokens that a rehearsal measured; None where they are assumed.
-        playing: what the first GPU holds while transformers plays; empty if only engines do.
-        cached_share: of a search's slots, whose prompts the prefix cache holds.
+        playing: what the first GPU holds while pz's sampler plays; empty if only engines do.
+        cached_share: of a search's slots, whose prompts the KV cache holds.
         experience_bytes: the stored episodes of the whole run; 0 for a search, which keeps none.
+        recomputes: the learner computes activations again for the gradients.
     """
 
     settings: TrainSettings
@@ -68,6 +68,7 @@ class Plan:
     playing: Parts = field(default_factory=dict)
     cached_share: float = 1.0
     experience_bytes: int = 0
+    recomputes: bool = False
 
     @property
     def fits(self) -> bool:
@@ -81,7 +82,7 @@ class Plan:
 
     @property
     def fits_playing(self) -> bool:
-        """Whether the largest batch that transformers plays fits beside a full prefix cache."""
+        """Whether the largest pass of pz's sampler fits beside the least KV cache."""
         return sum(self.playing.values()) <= self.machine.usable
 
     @property
@@ -105,10 +106,7 @@ def plan_memory(
         WrongModelError: the model's shape is not known; see ``shape_of``.
     """
     run = Footprint(settings, machine, prompts)
-    row, longest = run.row(run.settings.episode_turns), run.longest_row()
-    tokens = max(row, run.micro_batch())
-    if machine.gpus:
-        tokens = max(min(tokens, longest), run.row(1))
+    row, longest, tokens = run.row(run.settings.episode_turns), run.longest_row(), run.peak_tokens()
     learner, engine = run.learner(tokens), run.engine()
     if engine:
         engine["KV cache"] += max(run.engine_bytes - sum(engine.values()), 0)
@@ -116,8 +114,8 @@ def plan_memory(
     if run.load.is_frozen and _has_hub_weights(run.settings.model):
         policy = 0
     critic = 2 * (run.parameters - run.shape.parameters)
-    cache, cached_share = run.prefix_cache()
-    playing = run.playing() | {"prefix cache": cache}
+    cache, cached_share = run.kv_cache()
+    playing = run.playing() | {"KV cache": cache}
     return Plan(
         settings=run.settings,
         machine=machine,
@@ -139,6 +137,7 @@ def plan_memory(
         playing={name: size for name, size in playing.items() if size},
         cached_share=cached_share,
         experience_bytes=run.experience() if isinstance(settings, TrainSettings) else 0,
+        recomputes=run.recomputes,
     )
 
 
@@ -150,26 +149,49 @@ def _has_hub_weights(model: str) -> bool:
         return False
 
 
-def longest_row(settings: TrainSettings) -> int:
-    """Return the tokens of the longest row, or micro-batch, that fits this machine's GPUs.
+class PassLimits(NamedTuple):
+    """What the plan allows a learner's passes on a GPU.
 
-    0 says that no limit is known: there is no GPU or no plan for the model, or the run was started
-    although by the plan not even one turn fits.
+    longest: the tokens of the longest row that fits, if need be with recomputation.
+    budget: those of the largest micro-batch that fits as planned. Both are 0 where none is known.
+    recomputes: activations are computed again for the gradients.
+    keeps_logits: there is room to keep a micro-batch's logits for the gradients.
+    """
+
+    longest: int = 0
+    budget: int = 0
+    recomputes: bool = False
+    keeps_logits: bool = False
+
+
+def plan_passes(settings: TrainSettings) -> PassLimits:
+    """Return the limits of a learner on this machine's GPUs.
+
+    No length is known without a GPU or a plan for the model, or if the run was started although by
+    the plan not even one turn fits.
     """
     try:
         run = Footprint(settings, Machine.here())
     except WrongModelError:
-        return 0
-    longest = run.longest_row()
-    return longest if longest >= run.row(1) else 0
+        return PassLimits()
+    if (longest := run.longest_row()) < run.row(1):
+        return PassLimits(recomputes=run.recomputes)
+    return PassLimits(longest, run.most_tokens(), run.recomputes, run.keeps_logits)
 
 
-def prefix_cache_bytes(settings: RunSettings) -> int:
-    """Return the size of a prior's prefix cache on this machine's first GPU."""
+def size_caches(model: Any, settings: RunSettings) -> None:
+    """Set ``cache_bytes`` and ``idle_cache_bytes`` of a model that plays on this machine's GPU.
+
+    They are its share of the room that is left while it plays, and at the peak of an update.
+    Without a plan it keeps its own.
+    """
     try:
-        return Footprint(settings, Machine.here()).prefix_cache()[0] or PREFIX_BYTES
+        run = Footprint(settings, Machine.here())
     except WrongModelError:
-        return PREFIX_BYTES
+        return
+    if cache := run.kv_cache()[0]:
+        model.cache_bytes = cache // run.players()
+        model.idle_cache_bytes = min(run.idle_cache(), cache) // run.players()
 
 
 def parks_state(settings: Any) -> bool:

@@ -93,9 +93,9 @@ def _savings(given: RunSettings, machine: Machine) -> list[dict[str, Any]]:
     """Return changes that may help, those that change the run least first."""
     load = workload_of(given)
     settings = load.training
-    recomputes = settings.gradient_checkpointing
     changes: list[dict[str, Any]] = []
-    if not (machine.gpus if recomputes is None else recomputes):
+    recomputes = settings.gradient_checkpointing
+    if not (machine.gpus if recomputes is None else recomputes):  # GPUs do so when they must
         changes.append({"gradient_checkpointing": True})
     if settings.choose is True and settings.engines:
         changes.append({"choose": "whole"})

@@ -31,6 +31,8 @@ def plan_text(plan: Plan) -> str:
         lines.append(
             f"Rows of up to {most:,} tokens fit; the longest episode has about {plan.row:,}."
         )
+        if plan.recomputes:
+            lines.append("Activations are recomputed, which takes about a third more time.")
         if not plan.fits_every_row:
             lines.append(f"Longer rows are cut. {describe_remedy(plan)}")
         lines += _list_warnings(plan)
@@ -44,7 +46,7 @@ def _list_warnings(plan: Plan) -> Iterator[str]:
         yield f"The first GPU may run out of memory while it plays long episodes. {fix}."
     if plan.cached_share < 1:
         yield (
-            f"The prefix cache holds {plan.cached_share:.0%} of the live episodes at their "
+            f"The KV cache holds {plan.cached_share:.0%} of the live episodes at their "
             "longest, so prompts may be read again. Lower `slots`."
         )
     first, count = plan.gpus, plan.machine.gpus

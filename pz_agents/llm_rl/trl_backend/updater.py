@@ -37,7 +37,7 @@ from pz_agents.learner.shared_prefixes import trie_batches
 from pz_agents.learner.state import trained_weights
 from pz_agents.learner.uniform_kl import UniformDivergences
 from pz_agents.models._cpu import rounding_gap
-from pz_agents.models._trie_scores import merge_texts
+from pz_agents.models._trie_scores import Arithmetic
 from pz_agents.models.network.architecture import split_at_switch
 from pz_agents.models.network.trie_layers import TrieLayers, reads_tries
 from pz_agents.training.settings import TrainSettings
@@ -56,6 +56,17 @@ class RunUpdater(PolicyUpdater):
 
     With learner ranks it passes all work to their ``team``. Else a ``TrlUpdater`` does it.
     """
+
+    _is_packed = False
+    """One process on a CPU reads tries, as ``choose=whole`` does anywhere. Others pad."""
+
+    def _reads_tries(self) -> bool:
+        return (self._is_packed or self.settings.choose == "whole") and super()._reads_tries()
+
+    def _choose_kernels(self) -> None:
+        """Keep TRL's own."""
+        self.is_fast = False
+        self._arithmetic = Arithmetic(self.autocast, sharded=self.shards is not None)
 
     def step_metrics(self, updates: Sequence[Mapping[str, float]]) -> dict[str, float]:
         """Return the means of a step's updates.
@@ -116,11 +127,8 @@ class TrlUpdater(RunUpdater):
         super().__init__(
             network, settings, reference=network if trainer.beta else None, shards=shards
         )
-        # One process on a CPU reads tries, as `choose=whole` does anywhere. Other rows are padded.
         has_own_kernels = "model_init_kwargs" in settings.trl  # a trie would replace its attention
-        self._packs = self._packs and not has_own_kernels and reads_tries(network)
-        self._networks = ()
-        self._shares_prefixes &= self._packs or settings.choose == "whole"
+        self._is_packed = self._is_wide_on_cpu and not has_own_kernels and reads_tries(network)
         trainer.create_optimizer()
         self._wrapped, optimizer = accelerator.prepare(trainer.model, trainer.optimizer)
         self.optimizer = optimizer.optimizer
@@ -140,7 +148,7 @@ class TrlUpdater(RunUpdater):
 
     def make_microbatches(self, rows: Sequence[TrainRow]) -> list[Indices]:
         """Return which rows make a micro-batch; a trie on a CPU stays within ``CPU_STATES``."""
-        if not self._packs:
+        if not self._is_packed:
             return super().make_microbatches(rows)
         config = self.module.config
         budget = min(self.budget, CPU_STATES // (config.hidden_size * config.num_hidden_layers))
@@ -177,11 +185,11 @@ class TrlUpdater(RunUpdater):
         model = network = module or self.module
         if network is self.module:
             model = self._wrapped if is_trained else self._trainer.model
-        mask, ids, inputs = batch.mask, batch.ids[batch.mask], {"input_ids": batch.ids}
+        mask, ids, inputs = batch.mask, batch.sampled_ids, {"input_ids": batch.ids}
         rows, columns = batch.predicting.nonzero(as_tuple=True)
         with self._arithmetic.products(self.device), contextlib.ExitStack() as stack:
-            if self._packs and len(ids):
-                trie, nodes = merge_texts(batch.predicting, batch.ids)
+            if self._is_packed and len(ids):
+                trie, nodes = batch.trie
                 layers = TrieLayers(network, trie, self.device)
                 stack.enter_context(layers.replace())
                 inputs, rows, columns = layers.inputs, 0 * rows, torch.from_numpy(nodes)

@@ -4,18 +4,22 @@ Layers that mix tokens are replaced for the pass. Attention runs on blocks of no
 score matrix of the whole sequence exists. Recurrent and convolutional layers (Mamba, Gated
 DeltaNet) run on the trie's paths, a few positions at a time, and pass their states on. Both work
 on any device and under adapters. ``reads_tries`` tries whether they are right for an architecture.
+
+A card may attend by FlexAttention instead, and run compiled layers (``_gpu/trie_kernels.py``).
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 import numpy as np
 import torch
 from torch import Tensor
 from torch.nn.functional import scaled_dot_product_attention
+from torch.utils.checkpoint import checkpoint
 from transformers import AttentionInterface
 
 from pz_agents.models.network.architecture import (
@@ -30,8 +34,6 @@ from pz_agents.models.network.architecture import (
 from pz_agents.models.network.reply_trees import TreeRow, reply_tree
 from pz_agents.models.network.tries import Trie, merge_rows
 
-_ATTENTION = "pz_trie"
-
 _QUERIES = {"cpu": 256, "cuda": 1024}
 """Nodes that attend together."""
 
@@ -39,6 +41,8 @@ _STRIDE = 32
 """Positions that a recurrent layer reads in one call."""
 
 _active: ContextVar[TrieLayers | None] = ContextVar("trie_layers", default=None)
+
+_parts: WeakKeyDictionary[Any, tuple[list[Any], list[Any], list[Any]]] = WeakKeyDictionary()
 
 
 class _Block(NamedTuple):
@@ -51,38 +55,68 @@ class _Block(NamedTuple):
 class TrieLayers:
     """The replacements of a network's attention and recurrent layers for one trie.
 
+    Args:
+        network: of transformers.
+        trie: what it reads.
+        device: where it computes.
+        fast: attend by FlexAttention. The inputs then end with nodes that fill up its last block.
+        compiles: with ``fast``, run compiled decoder layers where they have no experts or mixers.
+
     Attributes:
         inputs: ``input_ids`` and ``position_ids`` [1, N] of the network.
         windows: the sliding windows that attention layers have asked for.
+        kernels: the module ``_gpu.trie_kernels`` if ``fast``, else None.
+        compiled: the decoder layers that are compiled.
     """
 
-    def __init__(self, network: Any, trie: Trie, device: torch.device) -> None:
+    def __init__(
+        self,
+        network: Any,
+        trie: Trie,
+        device: torch.device,
+        fast: bool = False,
+        compiles: bool = False,
+    ) -> None:
+        self.kernels: Any = None
+        if fast:
+            from pz_agents.models._gpu import trie_kernels
+
+            self.kernels, trie = trie_kernels, trie.pad(trie_kernels.count_padding(len(trie.ids)))
         self._trie, self._device = trie, device
-        modules = list(network.modules())
-        self._configs = {id(part.config): part.config for part in modules if has_attention(part)}
-        layers = decoder_layers(network)
-        self._mixers = [part for layer in layers for part in layer.modules() if is_mixer(part)]
-        ids, self._positions, _, self._ends = (torch.from_numpy(part).to(device) for part in trie)
+        self._configs, self._mixers, dense_layers = _find_parts(network)
+        self.compiled = dense_layers if fast and compiles else []
+        arrays = torch.from_numpy(np.stack([trie.ids, trie.positions, trie.ends]))
+        ids, self._positions, self._ends = arrays.to(device, non_blocking=True)
         self.inputs = {"input_ids": ids[None], "position_ids": self._positions[None]}
         self.windows: set[int] = set()
+        self._block_masks: dict[int | None, Any] = {}
 
     @contextmanager
     def replace(self) -> Iterator[None]:
         """Let the network read the trie meanwhile."""
-        usual = [config._attn_implementation for config in self._configs.values()]
-        token = _active.set(self)
-        for config in self._configs.values():
-            config._attn_implementation_internal = _ATTENTION
-        for mixer in self._mixers:
-            mixer.forward = partial(self._mix, partial(type(mixer).forward, mixer))
-        try:
-            yield
-        finally:
+        with ExitStack() as stack:
+            stack.callback(_active.reset, _active.set(self))
+            for config in self._configs:
+                usual = config._attn_implementation
+                stack.callback(setattr, config, "_attn_implementation_internal", usual)
+                config._attn_implementation_internal = _register_attention(bool(self.compiled))
             for mixer in self._mixers:
-                del mixer.forward
-            for config, name in zip(self._configs.values(), usual, strict=True):
-                config._attn_implementation_internal = name
-            _active.reset(token)
+                mixer.forward = partial(self._mix, partial(type(mixer).forward, mixer))
+                stack.callback(delattr, mixer, "forward")
+            for layer in self.compiled:
+                if "forward" not in vars(layer):  # else ``recompute_layers`` calls ``_run_layer``
+                    layer.forward = partial(_run_layer, layer)
+                    stack.callback(delattr, layer, "forward")
+            if self.kernels:
+                stack.enter_context(self.kernels.configure_compiler())
+            yield
+
+    def block_mask(self, window: int | None) -> Any:
+        """Return FlexAttention's mask, which all layers with this sliding window share."""
+        if window not in self._block_masks:
+            mask = self.kernels.make_block_mask(self._ends, self._positions, window)
+            self._block_masks[window] = mask
+        return self._block_masks[window]
 
     @cached_property
     def blocks(self) -> list[_Block]:
@@ -175,7 +209,48 @@ class _States:
         return state
 
 
-def recompute_contexts() -> tuple[AbstractContextManager[Any], AbstractContextManager[Any]]:
+def _find_parts(network: Any) -> tuple[list[Any], list[Any], list[Any]]:
+    """Return the configs that name an attention, the mixers, and the layers that can be compiled.
+
+    Experts and mixers have shapes that depend on the tokens, and weights of three dimensions.
+    """
+    if network not in _parts:
+        configs = {
+            id(part.config): part.config for part in network.modules() if has_attention(part)
+        }
+        layers = decoder_layers(network)
+        mixers = [part for layer in layers for part in layer.modules() if is_mixer(part)]
+        dense = [layer for layer in layers if all(w.ndim < 3 for w in layer.parameters())]
+        _parts[network] = list(configs.values()), mixers, dense
+    return _parts[network]
+
+
+@contextmanager
+def recompute_layers(network: Any) -> Iterator[None]:
+    """Keep only what goes into each layer, and compute the rest again for the gradients.
+
+    The model's own switch for this acts in training mode alone, and so would its dropout.
+    """
+    layers = decoder_layers(network)
+    for layer in layers:
+        layer.forward = partial(
+            checkpoint, _run_layer, layer, use_reentrant=False, context_fn=_recompute_contexts
+        )
+    try:
+        yield
+    finally:
+        for layer in layers:
+            del layer.forward
+
+
+def _run_layer(layer: Any, *args: Any, **kwargs: Any) -> Any:
+    layers = _active.get()
+    if layers and layer in layers.compiled:
+        return layers.kernels.run_layer(layer, *args, **kwargs)
+    return type(layer).forward(layer, *args, **kwargs)
+
+
+def _recompute_contexts() -> tuple[AbstractContextManager[Any], AbstractContextManager[Any]]:
     """The ``context_fn`` of ``checkpoint``: a layer that read a trie is recomputed on that trie."""
     layers = _active.get()
     return nullcontext(), layers.replace() if layers else nullcontext()
@@ -214,6 +289,7 @@ def _trie_agrees(network: Any, dtype: torch.dtype) -> bool:
 
 
 def has_attention(module: Any) -> bool:
+    """Return whether a module's config names the attention function that it calls."""
     return hasattr(getattr(module, "config", None), "_attn_implementation")
 
 
@@ -221,6 +297,15 @@ def is_mixer(module: Any) -> bool:
     """Return whether a module is a recurrent or convolutional layer with a place in the cache."""
     convolves = any(isinstance(part, torch.nn.Conv1d) for part in module.children())
     return convolves and hasattr(module, "layer_idx")
+
+
+@cache
+def _register_attention(in_compiled_layers: bool) -> str:
+    """Return the name by which transformers finds ``_attend``, which no compiler may trace."""
+    name = "pz_trie_compiled" if in_compiled_layers else "pz_trie"
+    attend = torch.compiler.disable(_attend) if in_compiled_layers else _attend
+    AttentionInterface.register(name, attend)
+    return name
 
 
 def _attend(
@@ -248,8 +333,11 @@ def _attend(
 
     device = queries.device.type
     dtype = torch.get_autocast_dtype(device) if torch.is_autocast_enabled(device) else values.dtype
-    inputs = [part.to(dtype) for part in (queries, keys, values, s_aux) if part is not None]
     with torch.autocast(device, enabled=False):
+        if layers.kernels and s_aux is None and layers.kernels.can_attend(queries, values):
+            mask = layers.block_mask(sliding_window)
+            return layers.kernels.attend(queries, keys, values, mask, scale, softcap, dtype), None
+        inputs = [part.to(dtype) for part in (queries, keys, values, s_aux) if part is not None]
         mixed = _BlockAttention.apply(attend, layers.blocks, *inputs)
     return mixed.transpose(1, 2).contiguous(), None
 
@@ -307,6 +395,3 @@ def _select(
     block: _Block, queries: Tensor, keys: Tensor, values: Tensor, *others: Tensor
 ) -> list[Tensor]:
     return [queries[:, :, block.nodes], keys[:, :, block.keys], values[:, :, block.keys], *others]
-
-
-AttentionInterface.register(_ATTENTION, _attend)

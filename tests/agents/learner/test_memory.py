@@ -17,10 +17,10 @@ from pz_agents.learner.memory import (
     Shape,
     advice,
     check_plan,
-    longest_row,
     nearest_fit,
     parks_state,
     plan_memory,
+    plan_passes,
     plan_text,
     shape_of,
 )
@@ -154,7 +154,7 @@ def test_another_architecture_has_no_plan_no_limit_and_advice_without_prices(tmp
     settings = study(model=str(tmp_path))
     with pytest.raises(WrongModelError, match="No memory plan"):
         plan_memory(settings, Machine())
-    assert longest_row(settings) == 0
+    assert plan_passes(settings).longest == 0
     assert "lora_rank=16, max_turns=15" in advice(settings, 300)
 
 

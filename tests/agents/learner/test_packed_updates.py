@@ -9,11 +9,12 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.learner import policy
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.learner.shared_prefixes import trie_batches, trie_size
-from pz_agents.models._cpu.packed import ARCHITECTURES
 from pz_agents.models._trie_scores import text_states
 from pz_agents.models.network.trie_layers import reads_tries
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
+
+ARCHITECTURES = ("llama", "qwen2", "qwen3", "smollm3")
 
 # Capitals were sampled: forks, twins, a row within another, and one with nothing in common.
 TEXTS = ["abcDEfG", "abdAA", "abcDEfHI", "kLmN", "abcDE", "abcDF", "abcDEfG", "abcdefGab", "aB"]
@@ -56,7 +57,7 @@ def on_reading(updater, hook):
 )
 def test_the_gradients_are_those_of_padded_rows(changes, monkeypatch):
     found = gradients_of(updater_of(**changes))
-    monkeypatch.setattr(policy, "packs", lambda network: False)
+    monkeypatch.setattr(policy, "reads_tries", lambda network: False)
     assert any(gradient.abs().max() > 0.01 for gradient in found[1])
     torch.testing.assert_close(found, gradients_of(updater_of(**changes)))
 

@@ -1,4 +1,4 @@
-"""Where rows are usually padded, as on a GPU, a long shared prompt is still read once."""
+"""A long shared prompt is read once, by the policy and by the critic."""
 
 from types import SimpleNamespace
 
@@ -9,7 +9,7 @@ from learner_cases import prompted_rows
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from pz_agents.learner.critic import policy_and_critic
-from pz_agents.learner.shared_prefixes import trie_pays, trie_shares, trie_size
+from pz_agents.learner.shared_prefixes import trie_shares, trie_size
 from pz_agents.training.settings import TrainSettings
 
 
@@ -53,13 +53,6 @@ def test_policy_and_critic_get_the_same_gradient_from_a_quarter_of_the_tokens(ch
         assert any(gradient.abs().max() > 1e-3 for gradient in expected)
         torch.testing.assert_close(found, expected, atol=1e-5, rtol=1e-3)
         assert 4 * few < many
-
-
-def test_rows_that_share_little_stay_padded():
-    assert trie_pays(prompted_rows())
-    assert not trie_pays(prompted_rows(prompt=40))
-    assert not trie_pays(prompted_rows(groups=8, replies=1))
-    assert not trie_pays([])
 
 
 def test_the_critics_mini_batches_hold_whole_groups_except_on_a_cpu(monkeypatch):

@@ -6,7 +6,6 @@ import torch
 from network_cases import IDS, NETWORKS, make_network, tool
 from transformers import AutoModelForCausalLM
 
-from pz_agents.learner.updater import _recompute
 from pz_agents.models import _cpu, _trie_scores
 from pz_agents.models._trie_scores import Arithmetic, candidate_log_probs
 from pz_agents.models.network import trie_layers
@@ -128,7 +127,7 @@ def test_windows_sinks_and_recurrent_layers_read_a_trie_in_one_pass(kind):
 @pytest.mark.parametrize("kind", ["llama", "qwen3_5_text"])
 def test_layers_with_an_adapter_are_recomputed_on_the_trie(kind):
     network = with_adapter(small(kind))
-    with _recompute(network):
+    with trie_layers.recompute_layers(network):
         assert_plain(network, candidate_log_probs(network, PREFIXES, GROUPS)[0])
 
 
