@@ -192,7 +192,7 @@ def train(
     from pz_agents.commands.start_check import check_start
     from pz_agents.commands.train_options import explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
-    from pz_agents.llm_rl.default_engine import add_default_engine, remove_layout
+    from pz_agents.llm_rl.layout import remove_layout
     from pz_agents.settings.report import explain_settings
     from pz_envs._file_journal import record_files
     from pz_envs.errors import ConfigError
@@ -203,8 +203,8 @@ def train(
     report = functools.partial(say, err=True)
     context.with_resource(record_files())  # making the settings imports the user's code
     chosen, folder, resume = context.with_resource(choose_run(context.params, report))
-    place = add_default_engine if mode == "both" else remove_layout
-    chosen = place(chosen)
+    if mode != "both":
+        chosen = remove_layout(chosen)
     trainer = find_trainer(chosen)
     if why:
         say("\n".join(explain_settings(chosen)))
@@ -346,13 +346,14 @@ def plan(
     from pz_agents.commands.train_start import check_limit
     from pz_agents.learner import memory
     from pz_agents.learner.workload import find_workload
-    from pz_agents.llm_rl.default_engine import add_default_engine
+    from pz_agents.llm_rl.layout import fit_layout
     from pz_agents.settings.report import list_ignored
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
     assignments = [f"preset_gpus={gpus}", *settings] if gpus else settings
     chosen, _ = choose_settings({**context.params, "settings": assignments}, out, from_run)
+    placed = fit_layout(chosen, machine)
     check_limit(chosen, max_usd, prices or ())
     for line in list_ignored(chosen):
         say(line, err=True)
@@ -364,9 +365,7 @@ def plan(
         from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals
         from pz_agents.priorzero.rehearsal import PriorRehearser
 
-        rehearsal = PriorRehearser(tokenizer, cpus).run(
-            add_default_engine(chosen, machine), machine
-        )
+        rehearsal = PriorRehearser(tokenizer, cpus).run(placed, machine)
         print(describe_rehearsals([(f"{chosen.algorithm} on {chosen.env}", rehearsal)]))
         check_rehearsals([rehearsal])
         if not rehearsal.has_plan:
@@ -377,7 +376,6 @@ def plan(
             f"this run of {chosen.algorithm} has no memory plan, as it trains no local language "
             "model. To estimate an API model's cost: pz-bench plan --help"
         )
-    placed = add_default_engine(chosen, machine)
     planned = memory.plan_memory(placed, machine, prompts)
     print(memory.plan_text(planned))
     if machine.gpus:

@@ -12,7 +12,6 @@ from pz_agents.commands.shared import say
 from pz_agents.commands.train_console import print_progress
 from pz_agents.commands.train_start import check_memory, choose_run
 from pz_agents.data.live_rows import list_data_files
-from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.runtime.deadline import start_clock
 from pz_agents.settings.report import describe_choices
@@ -111,7 +110,7 @@ def train(
         choose_run(_convert_paths(options), _logger.warning) as run,
         contextlib.ExitStack() as stack,
     ):
-        chosen = add_default_engine(run.settings)
+        chosen = run.settings
         is_shown = on_progress is None and _logger.getEffectiveLevel() == logging.WARNING
         report = partial(say, err=True) if is_shown else _logger.info
         if choices := describe_choices(chosen):

@@ -10,6 +10,7 @@ from pz_agents.commands.train_options import choose_settings, names_no_tasks, pa
 from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
 from pz_agents.learner.workload import find_workload
+from pz_agents.llm_rl.layout import fit_layout
 from pz_agents.models.files.commits import keep_commits
 from pz_agents.models.prices import parse_price
 from pz_agents.priorzero.served import is_served
@@ -57,7 +58,7 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
         for remark in list_remarks(settings):
             report(remark)
-        yield Run(settings, folder, resume)
+        yield Run(fit_layout(settings), folder, resume)
 
 
 def _check_code(options: Mapping[str, Any], *runs: Path | None) -> None:

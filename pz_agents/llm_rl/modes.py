@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.llm_rl.collector import Player, find_first_group
-from pz_agents.llm_rl.default_engine import survive_default_engine
 from pz_agents.llm_rl.fresh_start import resolve_fresh_model
+from pz_agents.llm_rl.layout import survive_engines
 from pz_agents.llm_rl.publishing import load_published
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
@@ -45,7 +45,7 @@ _POLL_SECONDS = 0.05
 _REMIND_SECONDS = 60.0
 
 
-@survive_default_engine
+@survive_engines
 def train_both(
     settings: Any,
     folder: Path,

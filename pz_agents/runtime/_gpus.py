@@ -102,6 +102,11 @@ def assume_gpus(text: str | None) -> contextlib.AbstractContextManager[object]:
     return _assumed.set(text)
 
 
+def read_assumed_gpus() -> str | None:
+    """Return the text of ``assume_gpus``, without a look at this machine."""
+    return _assumed.get()
+
+
 def describe_gpus() -> str:
     """Return this machine's GPUs as ``Machine.parse`` reads them."""
     if text := _assumed.get():

@@ -377,8 +377,8 @@ class FleetSettings(Settings):
 
     engines: int = pydantic.Field(default=0, ge=0)
     """Inference engines: processes that sample, with vLLM if it can run, else transformers; 0: each
-    player samples itself. Where it is not given, `pz-agents train` puts one vLLM engine beside a
-    single learner on its GPU, if both fit."""
+    player samples itself. Where it is not given, pz puts one vLLM engine beside a single learner
+    on its GPU, if both fit."""
 
     vllm_required: bool = False
     """Stop (exit code 3) where engines cannot sample with vLLM."""
@@ -569,7 +569,7 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
 
     fit_gpus: bool = False
     """With `colocate_all`, take fewer engines and learner ranks where the machine has fewer GPUs,
-    and lower a preset's `engine_memory` until both fit. The update stays the same."""
+    and lower `engine_memory` until both fit. The update stays the same."""
 
     backend: Literal["pz", "trl"] = "pz"
     """What loads, shards and syncs the model: pz's own learner, or TRL with accelerate. With `trl`,

@@ -242,7 +242,7 @@ def _build_model(spec: CellSpec, progress: Progress) -> float:
 def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     """Train, and put the policy of the best checkpoint beside that of the last."""
     from pz_agents.algorithms import find_trainer
-    from pz_agents.llm_rl.default_engine import add_default_engine
+    from pz_agents.llm_rl.layout import fit_layout
     from pz_agents.llm_rl.modes import train_both
     from pz_agents.training.ending import has_open_length
     from pz_agents.training.progress import current_stage
@@ -264,7 +264,7 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
         settings = settings.model_copy(update={"verdict_episodes": 0})
     # The leaderboard has the curves, so a run that is not kept whole needs no plots of its own.
     with draws_plots.set(keeps_checkpoints(spec)), meter_training(folder), storing_cpu_time(folder):
-        train_both(add_default_engine(settings), run, on_progress=on_step)
+        train_both(fit_layout(settings), run, on_progress=on_step)
     last = checkpoint.steps_in(run / "checkpoints")[0]
     best = checkpoint.best(run / "checkpoints") or last
     if best != last and (faults := checkpoint.problems(best)):
@@ -355,6 +355,7 @@ def _load_trained(spec: CellSpec, policy: Path) -> tuple[LanguageModel | None, d
     import torch
 
     from pz_agents.cluster.engine import engine_model
+    from pz_agents.errors import EngineStartError
     from pz_agents.models import load_model
     from pz_agents.runtime import Resources
 
@@ -367,7 +368,13 @@ def _load_trained(spec: CellSpec, policy: Path) -> tuple[LanguageModel | None, d
         }
     if settings.engines:  # what sampled in training samples here: vLLM where it can
         gpus = Resources(gpus=torch.cuda.device_count())
-        return load_model(engine_model(settings.model_copy(update=_ALONE), str(policy), gpus)), {}
+        alone = settings.model_copy(update=_ALONE)
+        try:
+            return load_model(engine_model(alone, str(policy), gpus)), {}
+        except EngineStartError as error:  # the training may have gone on without it too
+            if settings.vllm_required:
+                raise
+            _logger.warning("transformers samples, since vLLM does not start: %s", error)
     return load_model(str(policy)), {}
 
 

@@ -23,7 +23,7 @@ from pz_agents.learner.memory import (
     check_plan,
     plan_memory,
 )
-from pz_agents.llm_rl.default_engine import shrink_to_gpus
+from pz_agents.llm_rl.layout import fit_layout
 from pz_agents.models import find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import SPECIALISTS
 from pz_agents.models.size import count_parameters
@@ -49,7 +49,7 @@ def need_of(spec: CellSpec, gpus: int = USUAL.gpus) -> Need:
     """
     if not spec.trains and spec.trained_on is None:
         return Need(players=int(_needs_gpu(spec.model)))
-    settings = shrink_to_gpus(training_settings(spec), Machine(gpus))
+    settings = fit_layout(training_settings(spec), Machine(gpus))
     models = (model_of(spec, settings), getattr(settings, "reward_model", None))
     asks = is_spread(settings) or getattr(settings, "device", "cpu") not in ("auto", "cpu")
     if not asks and not any(map(_needs_gpu, models)):
@@ -163,7 +163,7 @@ def fit_jobs(jobs: Sequence[Job], machine: Machine) -> None:
 
 def _check_memory(job: Job, machine: Machine) -> str | None:
     """Give a job its memory plan, where one can be made, and return why it does not fit."""
-    settings = shrink_to_gpus(training_settings(job.spec), machine)
+    settings = fit_layout(training_settings(job.spec), machine)
     if not machine.gpu_bytes:
         return None
     try:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from pz_agents.learner.memory import Machine
-from pz_agents.llm_rl.default_engine import shrink_to_gpus
+from pz_agents.llm_rl.layout import fit_layout
 from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal, describe_rehearsals
 from pz_agents.llm_rl.stand_in import ROLES
 from pz_agents.priorzero.rehearsal import PriorRehearser
@@ -54,7 +54,7 @@ def describe_jobs(jobs: Sequence[Job]) -> str:
 def _rehearse(rehearser: PriorRehearser, job: Job, machine: Machine) -> Rehearsal:
     spec = job.spec
     if job.trains:
-        rehearsal = rehearser.run(shrink_to_gpus(training_settings(spec), machine), machine)
+        rehearsal = rehearser.run(fit_layout(training_settings(spec), machine), machine)
     elif spec.protocol:
         note = "A protocol's prompts are not rehearsed; the plan estimates their tokens"
         return rehearser.probe(spec.env, env_kwargs_of(spec)).add(note)

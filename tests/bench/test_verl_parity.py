@@ -16,7 +16,7 @@ from pz_agents.algorithms.rows import rows_of
 from pz_agents.learner.memory import Machine
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.collector import Player
-from pz_agents.llm_rl.default_engine import add_default_engine
+from pz_agents.llm_rl.layout import fit_layout
 from pz_agents.models import load_model
 from pz_agents.prompting.templated import TemplatedAgent
 from pz_agents.rollout import Limits
@@ -147,7 +147,7 @@ def test_cell_fits_the_gpus_with_the_same_update(game, size, gpus):
     job = runner.Job(spec, "", {"spec": {}}, "owed", trains=True, need=Need(ranks=8))
     fit_jobs([job], machine)
     assert (job.state, job.need.ranks, job.need.gpus) == ("owed", gpus, gpus)
-    started = add_default_engine(settings, machine)
+    started = fit_layout(settings, machine)
     assert started == job.memory.settings
     assert started.identity() == settings.identity()
 

@@ -10,7 +10,7 @@ from pz_agents.methods import TEXT_PRIORZERO, list_preset_names
 from pz_agents.settings.draft import Draft, Rule
 from pz_agents.settings.model_facts import is_large
 from pz_agents.settings.presets import NONE
-from pz_agents.settings.rules import gpus, policy, search, tasks
+from pz_agents.settings.rules import gpus, one_card, policy, search, tasks
 
 _LISTS = (tasks.adventure_lists, tasks.command_lists)
 
@@ -34,6 +34,7 @@ def list_rules(run: Draft) -> Iterator[Rule]:
         yield from (search.known_prompt, tasks.adventure_lists)
     else:
         yield from _list_latent_rules(run)
+    yield one_card.shared_engine
 
 
 def _list_policy_rules(run: Draft) -> Iterator[Rule]:

@@ -71,15 +71,18 @@ def for_learner(run: Draft, **values: Any) -> dict[str, Any]:
 def study_recipe(run: Draft) -> None:
     """RL gets the study's batch and evaluation, and in its games its steps and prompt."""
     study, game = read_preset(_STUDY, run["algorithm"]), _read_study_game(run)
-    template, groups = study.pop("template"), _share(run, study.pop("groups_per_step"))
+    template, groups = study.pop("template"), study.pop("groups_per_step")
     if run["kl_reward"]:  # the KL must not count twice
         study.pop("options", None)
     if run["smoke_run"] and not run["eval_every"]:
-        study["eval_episodes"] = 0
+        run.fill("a smoke run is not evaluated", eval_episodes=0)
     if base_name(run["algorithm"]) == "ppo":
-        study["group_size"], groups = 1, _PPO_GROUPS
-    budget = {"steps": game["steps"], "groups_per_step": groups} if game else {}
-    run.fill(_AS_IN_STUDY, **study | budget)
+        batch = {"groups_per_step": _PPO_GROUPS} if game else {}
+        run.fill("PPO has a critic, and plays each task once", group_size=1, **batch)
+    if game:
+        _fill_groups(run, "the R3L study", groups)
+        study["steps"] = game["steps"]
+    run.fill(_AS_IN_STUDY, **study)
 
     is_untrained = suits_native(run.model) and run.play_record == PlayRecord()
     has_own_format = run["agent"] != "zeroshot" or run["reward_function"] or run.peek("choose")
@@ -91,7 +94,8 @@ def study_recipe(run: Draft) -> None:
     if not game or game.pop("has_long_lists"):
         run.fill("the study's prompt may grow too long in this game", template=NATIVE)
     if game:
-        game["max_new_tokens"] = min(game["max_new_tokens"], limit)
+        if limit < game["max_new_tokens"]:
+            run.fill("the model's context is too short for longer replies", max_new_tokens=limit)
         if base_name(run["algorithm"]) != "dapo":
             game["warmup_updates"] = 0
     run.fill(_AS_IN_STUDY, **game | {"template": template, "choose": False})
@@ -111,9 +115,12 @@ def _read_study_game(run: Draft) -> dict[str, Any]:
     return {**game, "has_long_lists": is_listed and rules.get("admissible_commands") is False}
 
 
-def _share(run: Draft, groups: int) -> int:
-    """Return the share of a node's batch that fewer cards take."""
-    return groups * min(run.machine.gpus, _NODE_GPUS) // _NODE_GPUS
+def _fill_groups(run: Draft, source: str, groups: int) -> None:
+    """A node takes the batch that ``source`` has published, and fewer cards their share of it."""
+    gpus = min(run.machine.gpus, _NODE_GPUS)
+    share = f"{gpus}/{_NODE_GPUS} of the {groups} groups in {source}, since there are fewer GPUs"
+    reason = f"as in {source}" if gpus == _NODE_GPUS else share
+    run.fill(reason, groups_per_step=groups * gpus // _NODE_GPUS)
 
 
 def paper_recipe(run: Draft) -> None:
@@ -124,7 +131,8 @@ def paper_recipe(run: Draft) -> None:
         run.fill_case("recipe", "priorzero", variant)
     else:
         run.fill_case("recipe", "priorzero-ppo")
-        run.fill("as in Open-Reasoner-Zero", groups_per_step=_share(run, _ORZ_GROUPS))
+        run.fill_case("ppo_in_games")
+        _fill_groups(run, "Open-Reasoner-Zero", _ORZ_GROUPS)
     if variant == "improve":
         run.fill(_AS_IN_STUDY, eval_episodes=read_preset(_STUDY)["eval_episodes"])
         if turns := _read_study_game(run).get("max_turns"):
@@ -158,6 +166,8 @@ def fit_memory(run: Draft) -> None:
 def placement(run: Draft) -> None:
     """Ranks and engines are spread over all cards, unless the run's settings place them."""
     run.fill("the layout that fits these GPUs best", **_choose_layout(run))
+    if run.machine.gpus > 1 and run.peek("engines") == 1:
+        run.fill("the engine has a card of its own", colocate_all=False)
 
 
 def _choose_layout(run: Draft) -> dict[str, Any]:
@@ -174,7 +184,7 @@ def _choose_layout(run: Draft) -> dict[str, Any]:
             placed.resolved()  # checks the algorithm's options too
         except ConfigError:  # some options rule out ranks or engines
             continue
-        if (plan := _plan(placed)) and plan.fits:
+        if (plan := plan_settings(placed)) and plan.fits:
             fits_all = bool(plan.fits_every_row and plan.fits_playing)
             fitting.append(((fits_all, plan.cached_share), layout))
     return max(fitting, key=lambda pair: pair[0])[1] if fitting else {}
@@ -182,10 +192,9 @@ def _choose_layout(run: Draft) -> dict[str, Any]:
 
 def _plan_run(run: Draft) -> Any:
     """Return the memory plan of a draft in its best layout; None for a model that has none."""
-    settings = run.with_values(**_choose_layout(run)).validate()
-    if Machine.parse(settings.preset_gpus).gpus == 1:  # its engine is placed after the rules
-        settings = settings.model_copy(update={"engines": 0, "colocate_all": False})
-    return _plan(settings)
+    if run.machine.gpus == 1:  # an engine on that card must not decide which weights learn
+        return plan_settings(run.validate(engines=0, colocate_all=False, vllm_required=False))
+    return plan_settings(run.with_values(**_choose_layout(run)).validate())
 
 
 def _list_layouts(settings: Any) -> list[dict[str, Any]]:
@@ -199,8 +208,7 @@ def _list_layouts(settings: Any) -> list[dict[str, Any]]:
         if ":" in prior.kind or (settings.reads_hidden_states and not writes):
             return [{"engines": 0, "learner_ranks": machine.gpus}]
     training = settings if isinstance(settings, TrainSettings) else settings.training()
-    # On one card, `train` adds an engine that the run can do without.
-    if machine.gpus == 1 or not fits_vllm(training.model, training.precision, if_absent=True):
+    if machine.gpus == 1 or not fits_vllm(training.model, training.precision):
         return []
     # The presets for 40 GB may offload, so they need such a node.
     has_40 = machine.gpus >= _NODE_GPUS and 36 <= machine.gpu_bytes / 2**30 < 60
@@ -210,20 +218,21 @@ def _list_layouts(settings: Any) -> list[dict[str, Any]]:
     return [layout, *({**layout, "engine_memory": share} for share in ENGINE_SHARES)]
 
 
-def fits_vllm(model: str, precision: str, *, if_absent: bool) -> bool:
-    """Return whether vLLM may sample this model unasked; ``if_absent`` without its files."""
+def fits_vllm(model: str, precision: str) -> bool:
+    """Return whether vLLM may sample this model unasked."""
     if precision == "float32":
         return False
     try:
         config = json.loads((model_folder(model, weights=False) / "config.json").read_text("utf-8"))
     except WrongModelError:
-        return if_absent  # the models that are planned without their files are Qwen2s
+        return True  # the models that are planned without their files are Qwen2s
     except OSError, ValueError:
         return False
     return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
 
 
-def _plan(settings: Any) -> Any:
+def plan_settings(settings: Any) -> Any:
+    """Return the memory plan for the GPUs in `preset_gpus`; None for a model that has none."""
     plan_memory = catalog.load_object("pz_agents.learner.memory:plan_memory")  # it imports us
     try:
         return plan_memory(settings, Machine.parse(settings.preset_gpus))

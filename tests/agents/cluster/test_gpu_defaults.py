@@ -13,14 +13,12 @@ import torch
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from stored_samples import store_config
-from transformers import Qwen2Config
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.cluster.engine import Engine, engine_model
 from pz_agents.errors import EngineFailureError, ModelError
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, shortened_context
 from pz_agents.learner.policy import PolicyUpdater
-from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.llm_rl.publishing import Publisher, load_published
 from pz_agents.llm_rl.trainer import update_policy
 from pz_agents.models import load_model, parse_name
@@ -30,7 +28,6 @@ from pz_agents.models.vllm import EngineSettings
 from pz_agents.models.weights.adapters import add_adapter, has_adapter, merged_state
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
-from pz_agents.settings import resolve
 from pz_agents.training import checkpoint
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import settings_of
@@ -265,62 +262,6 @@ def test_the_plan_counts_the_attention_matrix_of_float32():
 
 
 # One card.
-
-
-@pytest.fixture
-def half_a_billion(tmp_path):
-    sizes = {"hidden_size": 896, "intermediate_size": 4864, "num_hidden_layers": 24}
-    heads = {"num_attention_heads": 14, "num_key_value_heads": 2}
-    Qwen2Config(**sizes, **heads, tie_word_embeddings=True).save_pretrained(tmp_path)
-    return str(tmp_path)
-
-
-def test_one_card_gets_a_vllm_engine_beside_its_learner(with_vllm, half_a_billion):
-    chosen = settings(model=half_a_billion)
-    placed = add_default_engine(chosen, ONE_CARD)
-    assert (placed.engines, placed.colocate_all) == (1, True)
-    assert placed.identity() == chosen.identity()
-    for algorithm in ("priorzero", "priorzero-ppo"):
-        guided = settings(algorithm=algorithm, steps=1, language={"model": half_a_billion})
-        assert add_default_engine(guided, Machine.parse("1x80")).engines == 1
-
-
-@pytest.mark.parametrize("typed", [{"engines": 1}, {"engines": 1, "colocate_all": True}])
-@pytest.mark.parametrize("algorithm", ["grpo", "priorzero"])
-def test_typing_the_default_engine_changes_nothing(algorithm, typed):
-    given = {"algorithm": algorithm, "env": "pz/Countdown-v0", "preset_gpus": "1x80"}
-    given["model"] = "Qwen/Qwen2.5-1.5B-Instruct"
-    card = Machine.parse("1x80")
-    chosen = add_default_engine(resolve(given), card)
-    assert (chosen.engines, chosen.colocate_all) == (1, True)
-    assert add_default_engine(resolve(given | typed), card) == chosen
-
-
-@pytest.mark.parametrize(
-    "given",
-    [{"engines": 0}, {"workers": 2}, {"learner_ranks": 2}, {"choose": True}, {"algorithm": "sft"}],
-)
-def test_settings_that_vllm_does_not_suit_get_no_engine(with_vllm, half_a_billion, given):
-    assert add_default_engine(settings(model=half_a_billion, **given), ONE_CARD).engines == 0
-
-
-def test_there_is_no_engine_without_a_gpu_room_or_a_model_worth_it(
-    with_vllm, half_a_billion, micro
-):
-    for machine in (Machine(), Machine.parse("1x4")):
-        assert add_default_engine(settings(model=half_a_billion), machine).engines == 0
-    assert add_default_engine(settings(model=str(micro)), ONE_CARD).engines == 0
-
-
-def test_there_is_no_engine_without_vllm_for_gpus(with_vllm, half_a_billion, monkeypatch):
-    monkeypatch.setattr("pz_agents.models.vllm.runs_on_cpu", lambda: True)
-    here = Machine(1, ONE_CARD.gpu_bytes, host_bytes=64 << 30)
-    assert add_default_engine(settings(model=half_a_billion), here).engines == 0
-
-
-def test_a_machine_that_is_only_described_has_vllm_and_the_model():
-    assert add_default_engine(settings(model="Qwen/Qwen2.5-0.5B-Instruct"), ONE_CARD).engines == 1
-    assert add_default_engine(settings(model="nobody/unknown"), ONE_CARD).engines == 0
 
 
 def test_the_world_model_takes_a_gpu_where_there_is_one(monkeypatch):

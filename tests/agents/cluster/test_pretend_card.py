@@ -271,15 +271,15 @@ def test_priorzero_ppo_goes_on_without_an_engine_that_pz_added(train):
     assert "so transformers samples" in run["output"]
 
 
-def test_an_engine_that_was_asked_for_and_does_not_start_ends_the_run(train):
-    run = train(language(ENGINE), [2], vllm={"starts": False})
+def test_a_required_engine_that_does_not_start_ends_the_run(train):
+    run = train(language(f"{ENGINE} vllm_required=true"), [2], vllm={"starts": False})
     assert run["failed"]
     assert "python3-dev" in run["output"]
     assert "so transformers samples" not in run["output"]
 
 
 def test_a_full_card_at_wake_up_names_the_engines_share(train):
-    run = train(language(ENGINE), [2], mistake="full card")
+    run = train(language(f"{ENGINE} vllm_required=true"), [2], mistake="full card")
     assert run["failed"]
     assert "Lower `engine_memory`" in run["output"]
     assert "gets files" not in run["output"]

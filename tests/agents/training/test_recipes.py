@@ -9,9 +9,10 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.commands.train_options import parse_assignments
+from pz_agents.config.origins import flatten_settings
 from pz_agents.errors import EngineStartError
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, plan_text
-from pz_agents.llm_rl.default_engine import add_default_engine, survive_default_engine
+from pz_agents.llm_rl.layout import fit_layout, survive_engines
 from pz_agents.priorzero.schedule import plan_updates
 from pz_agents.settings import resolve
 from pz_agents.training.resuming import compare_values, keep_stored_values
@@ -49,7 +50,7 @@ def build(algorithm, env=HOUSE, size="7B", gpus="8x80", folder=None, **given):
 
 def plan(settings):
     machine = Machine.parse(settings.preset_gpus)
-    return plan_memory(add_default_engine(settings, machine), machine)
+    return plan_memory(fit_layout(settings, machine), machine)
 
 
 def differences(first, second):
@@ -97,6 +98,56 @@ def test_why_names_the_recipe_and_each_departure():
     assert "may not fit" in card.origin_of("lora_rank").reason
 
 
+def list_credited(settings, source):
+    """Return the values of which `--why` says no more than that they are as in ``source``."""
+    values = dict(flatten_settings(settings.resolved()))
+    return {p: v for p, v in values.items() if settings.origin_of(*p).reason == f"as in {source}"}
+
+
+@pytest.mark.parametrize("gpus", ["1x80", "8x80"])
+@pytest.mark.parametrize("env", [HOUSE, COUNTDOWN])
+@pytest.mark.parametrize("method", ["grpo", "r3l", "ppo", "dapo"])
+def test_why_credits_the_study_only_with_its_values(method, env, gpus):
+    study = build(method, env, preset=f"none,r3l-study,{GAMES[env]}").resolved()
+    for given in {}, {"smoke_run": True}:
+        credited = list_credited(build(method, env, "1.5B", gpus, **given), "the R3L study")
+        assert credited
+        assert credited.items() <= dict(flatten_settings(study)).items()
+
+
+@pytest.mark.parametrize("gpus", ["1x80", "8x80"])
+def test_why_credits_priorzeros_paper_only_with_its_values(gpus):
+    paper = dict(flatten_settings(build("priorzero", ZORK, preset="none,paper").resolved()))
+    for env in ZORK, HOUSE:
+        credited = list_credited(build("priorzero", env, gpus=gpus), "PriorZero's paper")
+        assert credited
+        assert credited.items() <= paper.items()
+
+
+@pytest.mark.parametrize(("method", "groups"), [("grpo", 96), ("priorzero-ppo", 128)])
+def test_why_says_that_fewer_cards_take_a_share_of_the_batch(method, groups):
+    node, half = build(method), build(method, gpus="4x80")
+    assert (node.groups_per_step, half.groups_per_step) == (groups, groups // 2)
+    assert node.origin_of("groups_per_step").reason.startswith("as in ")
+    assert half.origin_of("groups_per_step").reason.startswith(f"4/8 of the {groups} groups")
+
+
+@pytest.mark.parametrize("gpus", ["1x24", "1x80", "8x80"])
+@pytest.mark.parametrize("method", ["grpo", "priorzero"])
+def test_printed_config_has_the_plan_of_its_command(method, gpus, tmp_path):
+    def run(words):
+        result = CliRunner().invoke(app, words.split())
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    job, file = (
+        f"--algorithm {method} --env {COUNTDOWN} --model {qwen('1.5B')}",
+        tmp_path / "a.json",
+    )
+    file.write_text(run(f"train {job} --set preset_gpus={gpus} --print-config"))
+    assert run(f"plan --gpus {gpus} --config {file}") == run(f"plan --gpus {gpus} {job}")
+
+
 def test_adventure_trains_its_prior_as_the_paper_does():
     settings, paper = build("priorzero", ZORK), build("priorzero", ZORK, preset="paper")
     updates = sum(due.language for due in plan_updates(settings))
@@ -126,13 +177,13 @@ def test_slots_fit_the_prefix_cache():
 def test_plan_counts_the_reader_beside_ranks():
     planned = plan(build("priorzero", MATH))
     assert planned.playing["copies"] == 2 * planned.shape.parameters
-    assert not plan(
-        build("priorzero", MATH, engine_memory=0.7, preset="recommended,8x80gb-7b")
-    ).fits
+    crowded = build("priorzero", MATH, preset="recommended,8x80gb-7b")
+    assert not plan_memory(crowded, planned.machine).fits
 
 
-def test_hardware_preset_makes_room_for_the_reader():
-    assert plan(build("priorzero", MATH, preset="recommended,8x80gb-7b")).fits
+@pytest.mark.parametrize("typed", [{}, {"engine_memory": 0.7}])
+def test_hardware_preset_makes_room_for_the_reader(typed):
+    assert plan(build("priorzero", MATH, preset="recommended,8x80gb-7b", **typed)).fits
 
 
 def test_users_layout_stays_and_idle_cards_are_named():
@@ -195,14 +246,17 @@ def test_float32_gets_no_engines():
 
 
 def test_run_survives_the_presets_engines(tmp_path, monkeypatch):
-    @survive_default_engine
+    @survive_engines
     def train(settings, folder, **_):
         if settings.engines:
             raise EngineStartError("no engine")
         return settings
 
     monkeypatch.setattr(Machine, "here", lambda: Machine.parse("8x80"))
-    assert train(build("grpo", size="1.5B"), tmp_path).learner_ranks == 1
-    for needs_them in build("grpo", size="7B"), build("grpo", size="1.5B", engines=2):
+    for typed in {}, {"engines": 8}:
+        alone = train(build("grpo", size="1.5B", **typed), tmp_path)
+        assert (alone.learner_ranks, alone.workers, alone.colocate_all) == (1, 0, False)
+    for given in {"size": "7B"}, {"engines": 2}, {"vllm_required": True}:
+        needs_them = build("grpo", **{"size": "1.5B"} | given)
         with pytest.raises(EngineStartError):
             train(needs_them, tmp_path)

@@ -25,7 +25,7 @@ class Runs:
         mock.patch.multiple(gpu_check, LARGE_MODEL="tiny", _ROW_TOKENS=32).start()
         mock.patch("pz_agents.training.run.plot_metrics", return_value=[]).start()
         mock.patch("pz_agents.cluster.engine_pool.CHECK_SECONDS", 0.05).start()
-        mock.patch("pz_agents.llm_rl.default_engine.LEAST_PARAMETERS", 0).start()
+        mock.patch("pz_agents.settings.rules.one_card.LEAST_PARAMETERS", 0).start()
 
     def train(self, words, folder, steps, options):
         """Train up to each of ``steps``, resuming in between, and return what happened.
