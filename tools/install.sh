@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Makes .venv from nothing: system packages where it may, a CPU torch unless a GPU is there, and the
-# three packages editable. `install.sh bench` installs what the first table needs; without a word it
-# adds the other engines, Ray and the tools that the Makefile calls. Safe to run again; the Makefile
-# runs it only when a pin or a pyproject.toml changed.
+# three packages editable. A GPU also gets Triton and what compiles its kernels, but no vLLM.
+# `install.sh bench` installs what the first table needs; without a word it adds the other engines,
+# Ray and the tools that the Makefile calls. Safe to run again; the Makefile runs it only when a pin
+# or a pyproject.toml changed.
 #
 # An engine that cannot be built is left out, unless PZ_ALL_ENGINES=1. Written for macOS's bash 3.2.
 set -euo pipefail
@@ -10,10 +11,12 @@ cd "$(dirname "$0")/.."
 scope=${1:-all}
 system=$(uname -s)
 read -r tested < .python-version
+device=CPU
+if nvidia-smi -L >/dev/null 2>&1; then device=GPU; fi
 
 say() { printf '\033[1m[install]\033[0m %s\n' "$*"; }
 
-# Prints the command that installs a Python, a compiler or Java on this platform.
+# Prints the command that installs a Python, its headers, a compiler or Java on this platform.
 advice() {
   case "$system $1" in
     "Darwin python") echo "brew install python@$tested" ;;
@@ -25,11 +28,20 @@ advice() {
   esac
 }
 deb_packages() {
-  case $1 in compiler) echo gcc g++ make ;; java) echo default-jre-headless ;; esac
+  case $1 in
+    compiler) echo gcc g++ make ;;
+    java) echo default-jre-headless ;;
+    headers) echo "python$(python_version)-dev" ;;
+  esac
 }
 rpm_packages() {
-  case $1 in compiler) echo gcc gcc-c++ make ;; java) echo java-latest-openjdk-headless ;; esac
+  case $1 in
+    compiler) echo gcc gcc-c++ make ;;
+    java) echo java-latest-openjdk-headless ;;
+    headers) echo "python$(python_version)-devel" ;;
+  esac
 }
+python_version() { "$python" -c 'import sysconfig; print(sysconfig.get_python_version())'; }
 
 is_supported() { "$1" -c 'import sys, ensurepip; sys.exit(sys.version_info < (3, 14))' 2>/dev/null; }
 
@@ -50,11 +62,18 @@ has() {
   case $1 in
     compiler) gcc --version && g++ --version && make --version ;;
     java) [ "$scope" = bench ] || java -version ;;
+    headers) [ $device = CPU ] ||
+      [ -f "$("$python" -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] ;;
   esac >/dev/null 2>&1
 }
 
+python=$(find_python) || {
+  say "pz needs Python 3.14 or newer, with venv; python3 is: $(python3 --version 2>&1 || true)"
+  say "get it: $(advice python), or see https://www.python.org/downloads/"
+  exit 1
+}
 packages=
-for need in compiler java; do has $need || packages="$packages $(deb_packages $need)"; done
+for need in compiler java headers; do has $need || packages="$packages $(deb_packages $need)"; done
 if [ -n "$packages" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
   say "installing system packages:$packages"
   # shellcheck disable=SC2086  (a list of words on purpose)
@@ -62,12 +81,8 @@ if [ -n "$packages" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; th
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $packages; } ||
     say "apt-get failed"
 fi
-python=$(find_python) || {
-  say "pz needs Python 3.14 or newer, with venv; python3 is: $(python3 --version 2>&1 || true)"
-  say "get it: $(advice python), or see https://www.python.org/downloads/"
-  exit 1
-}
-has compiler || say "no C compiler, which Jericho and TextWorld need. Get it: $(advice compiler)"
+has compiler || say "no C compiler, which Jericho, TextWorld and Triton need. Get it: $(advice compiler)"
+has headers || say "no Python.h, which Triton needs for a GPU's kernels. Get it: $(advice headers)"
 has java || say "no Java, which ScienceWorld and TextWorldExpress need. Get it: $(advice java)"
 
 [ "$python" = .venv/bin/python ] || {
@@ -86,17 +101,29 @@ echo spacy > .venv/excluded.txt
 uv=(.venv/bin/uv pip install --quiet --python .venv/bin/python -c constraints.txt --excludes .venv/excluded.txt)
 
 torch_index=()
-if [ "$system" = Linux ] && ! nvidia-smi -L >/dev/null 2>&1; then
+if [ "$system" = Linux ] && [ $device = CPU ]; then
   cpu_wheels=https://download.pytorch.org/whl/cpu
   if .venv/bin/python -c "import urllib.request as u; u.urlopen('$cpu_wheels/torch/', timeout=5)" 2>/dev/null; then
     torch_index=(--index-url "$cpu_wheels")
   fi
 fi
-say "installing torch ($(nvidia-smi -L >/dev/null 2>&1 && echo GPU || echo CPU)): some 200 MB, a GPU's 3 GB"
+# A build for CPUs satisfies the pin too, so pip would keep it.
+if [ $device = GPU ] && .venv/bin/python -c 'import sys, torch; sys.exit(bool(torch.version.cuda))' 2>/dev/null; then
+  say "removing torch's build for CPUs"
+  .venv/bin/uv pip uninstall --quiet --python .venv/bin/python torch
+fi
+say "installing torch ($device): some 200 MB, a GPU's 3 GB"
 "${pip[@]}" ${torch_index[@]+"${torch_index[@]}"} "$(grep -E '^torch==' constraints.txt)" || {
   [ "$system" != Darwin ] || say "torch needs macOS 14 or newer, Apple silicon, and a Python for arm64"
   exit 1
 }
+if [ $device = GPU ] && ! .venv/bin/python -c 'import sys, torch; sys.exit(not torch.cuda.is_available())'; then
+  say "torch cannot use the GPU, so pz would train on the CPU. It needs a driver for CUDA 13: see nvidia-smi"
+fi
+# torch's build for CPUs comes without Triton, in whose interpreter the tests run the GPU's kernels.
+if [ "$system" = Linux ] && { [ $device = GPU ] || [ "$scope" != bench ]; }; then
+  "${uv[@]}" triton
+fi
 
 # engine WHAT ARGUMENTS...: installs a package that may have to be compiled here.
 engine() {

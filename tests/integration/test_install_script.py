@@ -1,4 +1,4 @@
-"""``tools/install.sh`` on a pretended Mac whose programs only note how they were called."""
+"""``tools/install.sh`` on pretended machines whose programs only note how they were called."""
 
 import shutil
 import subprocess
@@ -58,6 +58,38 @@ def test_a_missing_engine_is_an_error_where_all_are_demanded(install):
     done = install("all", PZ_ALL_ENGINES="1")
     assert done.returncode == 1
     assert "installing pz-envs" in done.stdout
+
+
+def write_program(path, body):
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(0o755)
+
+
+@pytest.mark.parametrize("scope", ["bench", "all"])
+@pytest.mark.parametrize("system", ["Darwin", "Linux"])
+def test_tests_get_triton_on_linux(install, tmp_path, system, scope):
+    write_program(tmp_path / "bin/uname", f"echo {system}")
+    assert install(scope).returncode == 0
+    installed = (tmp_path / "installed").read_text()
+    assert (" triton\n" in installed) == ((system, scope) == ("Linux", "all"))
+    assert "uninstall" not in installed
+
+
+def test_gpu_gets_cudas_torch_triton_and_what_compiles_its_kernels(install, tmp_path):
+    programs = {"uname": "echo Linux", "nvidia-smi": "exit 0", "apt-get": 'echo "$*" >> apt'}
+    (tmp_path / "bin/id").unlink()
+    programs["id"] = "echo 0"
+    programs["python3.14"] = f'case "$2" in *get_*) echo 3.14 ;; esac; {PROGRAMS["python3.14"]}'
+    for name, body in programs.items():
+        write_program(tmp_path / "bin" / name, body)
+    write_program(tmp_path / "stubs/python", 'echo "$*" >> pip; [ "${2#*is_available}" = "$2" ]')
+    done = install("bench")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "gcc g++ make python3.14-dev" in (tmp_path / "apt").read_text()
+    assert "--index-url" not in (tmp_path / "pip").read_text()
+    removed, triton, *_ = (tmp_path / "installed").read_text().splitlines()
+    assert ("uninstall" in removed, triton.split()[-1]) == (True, "triton")
+    assert "torch cannot use the GPU" in done.stdout
 
 
 @pytest.mark.parametrize("program", ["bin/python3.14", ".venv/bin/python"])

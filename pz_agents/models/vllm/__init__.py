@@ -54,6 +54,7 @@ from pz_agents.models.weights.adapters import check_state, differing_ties, merge
 from pz_agents.models.weights.loading import base_folder, read_tokenizer
 from pz_agents.models.weights.reading import is_plain_lora, read_network
 from pz_agents.types import Finish, Ids, LogProbs
+from pz_envs._version import version_key
 from pz_envs.errors import ConfigError, install_command
 
 INSTALL = f"{install_command('pz-agents[vllm]')} (with a GPU), or make test-vllm (its CPU build)"
@@ -64,6 +65,10 @@ _CPU_BLOCK = 32
 _CPU_STEP_TOKENS = 4096
 _LIBRARY = "llvmlite.binding.ffi"
 _SEEDS = 2**63
+_MOST_STOPS = 1024  # vLLM's own limit is 4, and pz's requests have none
+_EXTENSIBLE_CACHE = "0.34"
+"""From this version on, vLLM's default cache caps torch's allocator in the whole process, also
+while it sleeps. It also sizes itself by the free memory, of which a learner needs some later."""
 _LORA_RANKS = (8, 16, 32, 64, 128, 256, 320, 512)
 """The values of ``max_lora_rank`` that vLLM takes. An adapter of a higher rank is merged."""
 
@@ -110,6 +115,7 @@ def set_variables() -> None:
     os.environ.setdefault("VLLM_ENABLE_V1_MULTIPROCESSING", "0")
     os.environ.setdefault("VLLM_NO_USAGE_STATS", "1")
     os.environ.setdefault("VLLM_LOGGING_LEVEL", "ERROR")
+    os.environ.setdefault("VLLM_MAX_STOP_STRINGS", str(_MOST_STOPS))
 
 
 def vllm_model(spec: str, *, device: str | None = None) -> LanguageModel:
@@ -285,7 +291,7 @@ class VllmModel(ConstrainingModel):
     def _start(self, base: Path, config: Any, settings: EngineSettings) -> Any:
         set_variables()
         try:
-            from vllm import LLM
+            from vllm import LLM, __version__
             from vllm.lora.request import LoRARequest
             from vllm.platforms import current_platform
         except Exception as error:  # a build for another CUDA or torch fails in many ways
@@ -293,6 +299,8 @@ class VllmModel(ConstrainingModel):
 
         self._lora = LoRARequest
         options = _platform_options(current_platform, config, settings, self.max_context)
+        if version_key(__version__) >= version_key(_EXTENSIBLE_CACHE):
+            options["enable_extensible_kv_cache"] = False
         if self._max_rank:
             options |= {"enable_lora": True, "max_lora_rank": self._max_rank, "max_loras": 1}
         # vLLM's CPU build asks every object of every module for its `__dict__`, at which numba's
@@ -306,7 +314,6 @@ class VllmModel(ConstrainingModel):
                 max_num_seqs=settings.batch,
                 enable_prefix_caching=True,
                 logprobs_mode="processed_logprobs",
-                max_logprobs=-1,
                 generation_config="vllm",
                 structured_outputs_config={"backend": "guidance"},
                 use_tqdm_on_load=False,

@@ -237,6 +237,7 @@ def test_an_engine_forgets_its_weights_in_its_sleep_if_whole_ones_follow(train, 
     run = train(language(f"{ENGINE} {values}"), [2], vllm={})
     assert_trained(run)
     assert run["engines"][0]["calls"] == calls * 3
+    assert run["engines"][0]["options"]["enable_extensible_kv_cache"] is False
 
 
 @pytest.mark.sweep

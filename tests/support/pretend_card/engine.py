@@ -32,7 +32,7 @@ def installed(failing_engines=0, starts=True):
 
     platform = SimpleNamespace(is_cpu=lambda: False, supported_dtypes=[torch.bfloat16])
     contents = {
-        "vllm": {"LLM": start, "SamplingParams": SimpleNamespace},
+        "vllm": {"LLM": start, "SamplingParams": SimpleNamespace, "__version__": "0.35.0"},
         "vllm.lora.request": {"LoRARequest": lambda *fields: fields},
         "vllm.platforms": {"current_platform": platform},
         "vllm.sampling_params": {"RequestOutputKind": SimpleNamespace(FINAL_ONLY=2)},
