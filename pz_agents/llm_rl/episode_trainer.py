@@ -29,6 +29,7 @@ from transformers.trainer_utils import TrainOutput
 from pz_agents.algorithms import Algorithm, name_algorithm
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.checks import check
+from pz_agents.llm_rl.layout import remove_layout
 from pz_agents.llm_rl.models import load_models
 from pz_agents.llm_rl.modes import BENCH_EPISODES, train_both
 from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_from_arguments
@@ -95,6 +96,7 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         values = settings_from_arguments(args, given)  # TRL's defaults, not presets
         presets = ",".join(filter(None, ("none", values.get("preset"))))
         chosen = resolve(values | {"preset": presets}, "EpisodeTrainer", record=PlayRecord())
+        chosen = remove_layout(chosen)  # as in TRL, vLLM samples only with `use_vllm`
         if chosen.backend != "pz":
             raise ConfigError("EpisodeTrainer has pz's learner; for `backend`, use pz_agents.train")
         check(chosen, plays=chosen.runtime == "local")

@@ -71,7 +71,7 @@ def _lower_engine_memory(settings: Any, machine: Machine) -> Any:
 
 
 def remove_layout(settings: Any) -> Any:
-    """Undo the layout that pz has chosen, for a command that only plays or only learns."""
+    """Undo the layout that pz has chosen, for a caller that places its processes itself."""
     names = (*PLACEMENT, "engine_memory", "offload")
     paths = [(name,) for name in names if settings.origin_of(name).kind == "rule"]
     return change_values(settings, dict.fromkeys(paths, ABSENT), dict.fromkeys(paths, DEFAULT))

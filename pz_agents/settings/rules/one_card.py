@@ -21,7 +21,7 @@ LEAST_PARAMETERS = SMALL_MODEL
 
 _LAYOUT = {"engines": 1, "colocate_all": True}
 
-_SHARES = ({}, {"engine_memory": 0.6}, {"engine_memory": 0.25})
+_SHARES: tuple[dict[str, float], ...] = ({}, {"engine_memory": 0.6}, {"engine_memory": 0.25})
 """They are tried in turn; the first with most room in the caches wins."""
 
 

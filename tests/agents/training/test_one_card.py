@@ -102,6 +102,19 @@ def test_model_too_small_for_a_recipe_gets_an_engine(tmp_path):
     assert build(model=str(tmp_path), preset="none", preset_gpus="1x24").engines == 1
 
 
+def test_trl_script_gets_no_engine_unasked(install_vllm, monkeypatch, tmp_path):
+    trl = pytest.importorskip("trl")
+    from pz_agents.llm_rl import episode_trainer
+
+    install_vllm("gpu")
+    loaded = []
+    monkeypatch.setattr(episode_trainer, "check", lambda *_, **__: None)
+    monkeypatch.setattr(episode_trainer.EpisodeTrainer, "_load", lambda _, s, *__: loaded.append(s))
+    arguments = trl.GRPOConfig(str(tmp_path), max_steps=1, use_cpu=True)
+    episode_trainer.EpisodeTrainer(QWEN, arguments, env="pz/Countdown-v0")
+    assert (loaded[0].engines, loaded[0].colocate_all) == (0, False)
+
+
 def test_given_engine_has_its_own_card_where_there_are_two():
     assert not build(preset_gpus="2x80", engines=1).colocate_all
 
