@@ -1,4 +1,4 @@
-"""Prints hashes of short runs of UniZero, PriorZero and the planner.
+"""Prints hashes of short runs of UniZero, PriorZero, the planner and GRPO.
 
 A change that is to keep results must print the same lines as the commit before it, on one machine:
 
@@ -89,6 +89,11 @@ RUNS: dict[str, dict[str, Any]] = {
         "language_learner": {"updates": 1},
     },
 }
+POLICY_RUNS: dict[str, dict[str, Any]] = {
+    "grpo": {"env": "pz/Sokoban-v0", "model": "mini", "choose": True, "max_turns": 6},
+    "grpo-whole": {"env": "pz/Sokoban-v0", "model": "mini", "choose": "whole", "max_turns": 6},
+    "grpo-free": {"env": "pz/Countdown-v0", "model": "mini-countdown"},
+}
 TEACHING_RUNS: dict[str, dict[str, Any]] = {
     "taught": {"steps": 8, "eval_episodes": 2, "eval_every": 1},
     "tutored": {},
@@ -144,12 +149,18 @@ def hash_checkpoint(folder: Path) -> str:
     return digest(repr(hashes).encode())
 
 
+def hash_metrics(folder: Path) -> str:
+    """Return the column of a run's metrics, without timings."""
+    lines = read_metrics(folder / "metrics.jsonl")
+    untimed = [{key: line[key] for key in sorted(line) if "second" not in key} for line in lines]
+    return f"metrics={digest(repr(make_comparable(untimed)).encode())}"
+
+
 def hash_run(folder: Path) -> list[str]:
     """Return the columns of a run's line."""
     lines = read_metrics(folder / "metrics.jsonl")
     scores = [line[key] for line in lines for key in sorted(line) if "reward_mean" in key]
     trust = [item for line in lines for item in line.items() if item[0] == "trust/head"]
-    untimed = [{key: line[key] for key in sorted(line) if "second" not in key} for line in lines]
     weights = torch.load(folder / "policy/model.pt", weights_only=True)
     language = sorted(folder.glob("policy/language/*.safetensors"))
     return [
@@ -158,9 +169,16 @@ def hash_run(folder: Path) -> list[str]:
         digest(b"".join(tensor.numpy().tobytes() for tensor in weights.values())),
         *(digest(file.read_bytes()) for file in language),
         *(f"{key}={value:.3f}" for key, value in trust[-1:]),
-        f"metrics={digest(repr(make_comparable(untimed)).encode())}",
+        hash_metrics(folder),
         f"checkpoint={hash_checkpoint(folder)}",
     ]
+
+
+def hash_policy_run(name: str, folder: Path) -> list[str]:
+    """Train the GRPO run ``name``; return the hashes of its metrics and of its weights."""
+    sizes = {"steps": 3, "groups_per_step": 6, "group_size": 4, "verdict_episodes": 0}
+    pz_agents.train(algorithm="grpo", **sizes, **POLICY_RUNS[name], out=folder)
+    return [hash_metrics(folder), hash_file(folder / "policy/model.safetensors")]
 
 
 def train_run(name: str, folder: Path) -> None:
@@ -174,8 +192,11 @@ def train_run(name: str, folder: Path) -> None:
 
 if __name__ == "__main__":
     sys.path.append(str(Path(__file__).parents[1] / "tests/support"))
-    for name in sys.argv[1:] or [*RUNS, *TEACHING_RUNS]:
+    for name in sys.argv[1:] or [*RUNS, *TEACHING_RUNS, *POLICY_RUNS]:
         with tempfile.TemporaryDirectory() as temporary:
             folder = Path(temporary) / "run"
-            train_run(name, folder)
-            print(name, *hash_run(folder), flush=True)
+            if name in POLICY_RUNS:
+                print(name, *hash_policy_run(name, folder), flush=True)
+            else:
+                train_run(name, folder)
+                print(name, *hash_run(folder), flush=True)
