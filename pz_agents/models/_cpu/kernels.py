@@ -310,6 +310,18 @@ def log_softmax(logits: Singles, temperature: float) -> Singles:
     return out
 
 
+@compile_kernel()
+def pick_log_probs(logits: Singles, rows: Integers, targets: Integers) -> Singles:
+    """Return the log-probs [E] of ``targets`` under ``rows`` [E] of logits [N, V]; rows rise."""
+    out = np.empty(len(rows), np.float32)
+    log_probs = logits[0]
+    for index in range(len(rows)):
+        if index == 0 or rows[index] != rows[index - 1]:
+            log_probs = log_softmax(logits[rows[index]], 1.0)
+        out[index] = log_probs[targets[index]]
+    return out
+
+
 @_inline
 def _mix(bits: np.uint64) -> np.uint64:
     """Return the finaliser of SplitMix64 (Steele, Lea and Flood 2014)."""
@@ -326,7 +338,7 @@ def _draw_uniform(stream: np.uint64, token: int) -> float:
 
 @compile_kernel()
 def draw_token(log_probs: Singles, likeliest: int, seed: int, position: int) -> int:
-    """Return argmax(log_probs + noise), with the noise of ``_sampling.gumbel_noise``.
+    """Return argmax(log_probs + noise), with the noise of ``draws.gumbel_noise``.
 
     The noise of a uniform u is below -log(1 - u). That rules out most tokens without a logarithm.
     """

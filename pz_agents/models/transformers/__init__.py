@@ -11,7 +11,7 @@ On a CPU, Llama and Qwen networks go through pz's own sampler (``_cpu``), with t
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -54,10 +54,10 @@ from pz_agents.models.protocol import (
     check_candidates,
     check_request,
 )
+from pz_agents.models.sampler.replies import Reply
 from pz_agents.models.transformers.batches import group_requests, read_batch, scores_in_batches
 from pz_agents.models.transformers.hidden import read_behind_cache, read_candidates
 from pz_agents.models.transformers.prefixes import PrefixCache, reuses_prefixes
-from pz_agents.models.transformers.rounds import sample_in_rounds
 from pz_agents.models.transformers.sampling import RowEnds, SeededChoice
 from pz_agents.models.weights.adapters import (
     check_state,
@@ -68,11 +68,12 @@ from pz_agents.models.weights.adapters import (
 from pz_agents.models.weights.loading import read_tokenizer
 from pz_agents.models.weights.mapped import MappedNetwork, map_network
 from pz_agents.models.weights.reading import TAKES, read_network
+from pz_agents.models.weights.stamps import stamp_weights
 from pz_agents.types import Ids, LogProbs
 from pz_envs.files import check_output
 
 if TYPE_CHECKING:
-    from pz_agents.models._cpu.sampler import Reply, Sampler
+    from pz_agents.models.sampler.scheduler import Sampler
 
 HOST = "host"
 """In place of a device: the host's memory, with the type that the default device would take."""
@@ -90,6 +91,13 @@ def disable_cudnn_attention(device: torch.device) -> None:
     """
     if device.type == "cuda":
         torch.backends.cuda.enable_cudnn_sdp(False)
+
+
+def _compile(network: Any, release: Callable[[], None] = lambda: None) -> Sampler:
+    from pz_agents.models._cpu.runner import CompiledRunner
+    from pz_agents.models.sampler.scheduler import Sampler
+
+    return Sampler(CompiledRunner(network, release), PREFIX_BYTES)
 
 
 def _prepare_network(network: Any) -> None:
@@ -220,8 +228,6 @@ class TransformersModel(ConstrainingModel):
                 self._check_ids(np.fromiter(chain.from_iterable(request.choices), np.int64))
         if sampler := self._cpu_sampler():
             return self._generate_on_cpu(sampler, requests)
-        if self._device.type != "cpu":  # on a CPU other batches would change the last bits
-            return sample_in_rounds(self._generate_batches, requests, self._batch_tokens)
         return self._generate_batches(requests)
 
     def _generate_batches(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
@@ -250,7 +256,7 @@ class TransformersModel(ConstrainingModel):
         """Yield ``score`` of each request with the hidden states of the same pass."""
         self._check_requests(requests)
         if sampler := self._cpu_sampler():
-            return sampler.read_hidden_states(requests)
+            return sampler.score(requests, layers=True)
         if scores_in_batches(self._player):
             return self._read_batches(requests, with_states=True)
         return (self._read_states(*request) for request in requests)
@@ -285,7 +291,7 @@ class TransformersModel(ConstrainingModel):
         if not any(len(candidates) for _, candidates in requests):
             return [[] for _ in requests]
         if sampler := self._cpu_sampler():
-            return sampler.score(requests)
+            return [scored.log_probs for scored in sampler.score(requests, layers=False)]
         is_one_text = sum(len(candidates) for _, candidates in requests) == 1  # it needs no mask
         if not is_one_text and scores_in_batches(self._player):
             listed = [(prefix, candidates) for prefix, candidates in requests if len(candidates)]
@@ -359,18 +365,15 @@ class TransformersModel(ConstrainingModel):
         if self.is_mapped and self._half_products is not None:
             return None
         if self._mapped is not None and self.is_mapped and self._may_compile:
-            from pz_agents.models._cpu.sampler import Sampler
-
             network = self._mapped.network  # checks its files, which the sampler still reads
             if self._sampler is None:
-                self._sampler = Sampler(network, self.version, self._mapped.release)
+                self._sampler = _compile(network, self._mapped.release)
         elif not (self._may_compile and _cpu.is_supported(self.network)):
             self._sampler = None
-        elif self._sampler is None or not self._sampler.is_current(self.network, self.version):
-            from pz_agents.models._cpu.sampler import Sampler
-
+        elif self._sampler is None or self._stamp != stamp_weights(self.network, self.version):
             self._sampler = None  # frees the old copy of the weights before the new one is made
-            self._sampler = Sampler(self.network, self.version)
+            self._sampler = _compile(self.network)
+            self._stamp: object = stamp_weights(self.network, self.version)
         return self._sampler
 
     def _constraint(self, request: GenerateRequest) -> Constraint | None:
@@ -382,24 +385,19 @@ class TransformersModel(ConstrainingModel):
     def _generate_on_cpu(
         self, sampler: Sampler, requests: Sequence[GenerateRequest]
     ) -> list[Completion]:
-        stop_rule = cache(lambda reply: self._stop_rule(reply.request))
-        told: dict[Reply, int] = {}
-
-        def has_ended(reply: Reply) -> bool:
-            request, tokens = reply.request, reply.tokens
-            if stop_rule(reply).ends(tokens):
-                told[reply] = len(tokens)
-            is_last = tokens[-1] in self._ends or tokens[-1] in request.stop_ids
-            return is_last or reply in told or len(tokens) >= request.max_new_tokens
-
+        replies = [
+            Reply(r, self._ends.union(r.stop_ids), self._stop_rule(r), self._constraint(r))
+            for r in requests
+        ]
+        sampler.generate(replies)
         return [
             self._completion(
                 reply.request,
                 np.array(reply.tokens, np.int32),
                 np.array(reply.log_probs, np.float32),
-                told.get(reply),
+                len(reply.tokens) if reply.finish == "stop" else None,
             )
-            for reply in sampler.generate(requests, has_ended, self._batch_tokens, self._constraint)
+            for reply in replies
         ]
 
     def _refresh_prefixes(self) -> None:

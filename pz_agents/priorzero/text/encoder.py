@@ -136,26 +136,21 @@ def _load_lower_half(spec: str, is_random: bool, name: str) -> tuple[Any, _Read]
     depth = (len(layers) + 1) // 2
     if not _cpu.is_sampled_here(network):
         return model, partial(_read_with_transformers, network, layers[depth - 1])
-    from pz_agents.models._cpu.network import Network
+    from pz_agents.models._cpu.runner import CompiledRunner
+    from pz_agents.models.sampler.scheduler import Sampler
 
     del network.model.layers[depth:]
-    return model, partial(_read_with_kernels, Network(network))
+    return model, partial(_read_with_kernels, Sampler(CompiledRunner(network), 0))
 
 
 def _hash(pair: Pair) -> bytes:
     return hashlib.blake2b(ascii(pair).encode(), digest_size=16).digest()
 
 
-def _read_with_kernels(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> list[Vectors]:
+def _read_with_kernels(sampler: Any, prefix: Ids, candidates: Sequence[Ids]) -> list[Vectors]:
     """Read the candidates as a trie, in which a token is a node only if another follows it."""
-    from pz_agents.models._cpu.network import EMPTY
-    from pz_agents.models._cpu.trees import grow_tries
-
-    tokens = np.concatenate([np.append(ids, 0) for ids in candidates]).astype(np.int64)
-    sizes = np.array([len(ids) + 1 for ids in candidates], np.int64)
-    forest = grow_tries(tokens, sizes, np.zeros_like(sizes), 1)
-    states = network.read_layers(network.read([EMPTY], [prefix])[0], forest)[-1]
-    return [states[nodes[1:] - 1] for nodes in np.split(forest.sources, sizes.cumsum()[:-1])]
+    states = sampler.read_states(prefix, [np.append(ids, 0) for ids in candidates])
+    return np.split(states, np.cumsum([*map(len, candidates)])[:-1])
 
 
 class _MiddleReachedError(Exception):
