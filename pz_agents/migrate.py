@@ -237,6 +237,16 @@ def upgrade_module_name(module: str) -> str:
     return f"pz_agents.{_MOVED_MODULES[inner]}" if is_moved else module
 
 
+def upgrade_class_name(module: str, name: str) -> tuple[str, str]:
+    """Return today's module and name of a class that a pickle names.
+
+    Up to format 13, a pickled model held the empty caches of its samplers. Nothing reads them.
+    """
+    if module.startswith("pz_agents.models.") and name in ("PrefixCache", "Conversations"):
+        return "types", "SimpleNamespace"
+    return upgrade_module_name(module), name
+
+
 def upgrade_updater_state(
     saved: Mapping[str, Any], shapes: Mapping[str, Sequence[int]], weights: Mapping[str, Any]
 ) -> dict[str, Any]:

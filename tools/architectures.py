@@ -48,8 +48,9 @@ from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.trainer import update_policy
 from pz_agents.models import model_folder
 from pz_agents.models.network.architecture import takes_padding
-from pz_agents.models.network.candidates import shares_prefix, takes_tree_mask
+from pz_agents.models.network.trie_layers import reads_tries
 from pz_agents.models.protocol import GenerateRequest
+from pz_agents.models.sampler.twin import is_pageable
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights.adapters import merged_state
 from pz_agents.training.settings import TrainSettings
@@ -233,7 +234,9 @@ def gap_of(policy: TransformersModel, rows: Sequence[TrainRow]) -> float:
 
 def try_generate(policy: TransformersModel, _: Path) -> dict[str, Answer]:
     """Sample replies in one batch, to prompts of several lengths."""
-    how = "yes" if takes_padding(policy.network) else "yes, lengths apart"
+    how = "yes, padded" if takes_padding(policy.network) else "yes, lengths apart"
+    if is_pageable(policy.network):
+        how = "yes"
     return {"generate": (gap_of(policy, replies(policy)), how)}
 
 
@@ -247,7 +250,7 @@ def try_score(policy: TransformersModel, _: Path) -> dict[str, Answer]:
         for ids, found in zip(candidates, scores, strict=True):
             whole = np.concatenate([prefix, ids]).tolist()
             gaps.append(np.abs(plain_pass(policy.network, whole, len(prefix)) - found).max())
-    shared = takes_tree_mask(policy.network) or shares_prefix(policy.network)
+    shared = reads_tries(policy.network)
     return {"score": (float(np.max(gaps)), "yes" if shared else "yes, whole texts")}
 
 

@@ -67,12 +67,14 @@ def load_kernels() -> None:
     from transformers import LlamaConfig, LlamaForCausalLM
 
     from pz_agents.models import GenerateRequest, _cpu
-    from pz_agents.models._cpu.sampler import Sampler
+    from pz_agents.models._cpu.runner import CompiledRunner
     from pz_agents.models._trie_scores import Arithmetic, candidate_log_probs
+    from pz_agents.models.sampler.replies import Reply
+    from pz_agents.models.sampler.scheduler import Sampler
 
     sizes = {"hidden_size": _cpu.INTEGER_WIDTH, "intermediate_size": 64, "num_hidden_layers": 1}
     network, ids = LlamaForCausalLM(LlamaConfig(vocab_size=64, **sizes)), np.ones(3, np.int32)
-    Sampler(network, 0).generate([GenerateRequest(ids, 1, seed=0)], lambda _: True, 99)
+    Sampler(CompiledRunner(network), 0).generate([Reply(GenerateRequest(ids, 1, seed=0))])
     scores, _ = candidate_log_probs(network, [ids], [[ids]], Arithmetic(integers=True))
     scores.sum().backward()
 

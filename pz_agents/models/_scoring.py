@@ -12,10 +12,16 @@ FUSED_CHUNKS = 4
 """So many times ``LOGITS`` take about the same memory in the learner's fused kernel."""
 
 PASS_TOKENS = 8192
-"""Most new tokens, padding included, that a GPU scores in one pass of several rows."""
+"""Most new tokens that the sampler reads in one pass on a GPU."""
+
+MOST_ROWS = 512
+"""Most replies that the sampler's torch runner samples together."""
+
+PADDED_TOKENS = 32_768
+"""Most tokens of prompts, replies and padding in a batch of a network that cannot be paged."""
 
 PREFIX_BYTES = 2**31
-"""The usual size of a model's prefix cache."""
+"""The size of the sampler's KV cache on a CPU."""
 
 ScoreRequest = tuple[Ids, Sequence[Ids]]
 """The arguments of one ``LanguageModel.score``: a prefix and its candidates."""

@@ -22,7 +22,7 @@ from typing import Any
 
 import pydantic
 
-from pz_agents.migrate import upgrade_module_name
+from pz_agents.migrate import upgrade_class_name, upgrade_module_name
 from pz_agents.sdk.live_modules import (
     find_changes,
     find_variables,
@@ -255,7 +255,7 @@ class _Unpickler(pickle.Unpickler):
             raise pickle.UnpicklingError(f"`{name}` can only be pickled by its name")
         if module in self._modules:
             module = self.import_module(module).__name__
-        found = super().find_class(upgrade_module_name(module), name)
+        found = super().find_class(*upgrade_class_name(module, name))
         if not module.startswith("cloudpickle"):
             return found
         if name == "subimport":

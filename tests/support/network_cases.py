@@ -30,7 +30,8 @@ def make_network(architecture="llama", **settings):
     heads = {"num_attention_heads": 4, "num_key_value_heads": 2}
     config = AutoConfig.for_model(architecture, vocab_size=272, **sizes | heads | settings)
     torch.manual_seed(0)
-    network = AutoModelForCausalLM.from_config(config).eval()
+    attention = settings.get("attn_implementation")
+    network = AutoModelForCausalLM.from_config(config, attn_implementation=attention).eval()
     for weight in network.parameters():  # biases and norms too
         weight.data += 0.05 * torch.randn_like(weight)
     return network

@@ -87,7 +87,7 @@ def is_supported(network: Any, *, any_type: bool = False) -> bool:
     count = 0
     for module in network.modules():
         kind = type(module)
-        if kind.__name__ not in known or _is_hooked(module):
+        if kind.__name__ not in known or is_hooked(module):
             return False
         if not (kind.__module__.startswith(("torch.nn.", "transformers.")) or _is_lora(module)):
             return False
@@ -172,7 +172,7 @@ def uses_bfloat16(precision: str) -> bool:
     return precision == "auto" and _has_bfloat16()
 
 
-def _is_hooked(module: torch.nn.Module) -> bool:
+def is_hooked(module: torch.nn.Module) -> bool:
     """Return whether foreign code runs in the module's forward pass.
 
     Two kinds change nothing in a plain call and do not count: the hooks with which transformers
@@ -182,10 +182,5 @@ def _is_hooked(module: torch.nn.Module) -> bool:
         source = getattr(module.forward, "__globals__", {}).get("__name__", "")
         if not source.startswith("trl."):
             return True
-    return has_foreign_hook(module)
-
-
-def has_foreign_hook(module: torch.nn.Module) -> bool:
-    """Return whether the module has a forward hook that is not transformers' own."""
     hooks = (*module._forward_hooks.values(), *module._forward_pre_hooks.values())
     return any(not getattr(hook, "__module__", "").startswith("transformers.") for hook in hooks)

@@ -172,7 +172,7 @@ def passes(trial: _Trial, network: Any, *, required: bool = False) -> bool:
     Where a failure cannot be checked in float32, it counts unless the trial is ``required``:
     a model is never refused for what may be rounding.
     """
-    if _is_known(network):
+    if is_known(network):
         return True
     try:
         if trial(network, network.dtype):
@@ -197,7 +197,7 @@ def passes(trial: _Trial, network: Any, *, required: bool = False) -> bool:
         return required
 
 
-def _is_known(network: Any) -> bool:
+def is_known(network: Any) -> bool:
     """Return whether the network is transformers' own causal model of one of ``KNOWN_TYPES``."""
     config = network.config
     return (

@@ -12,7 +12,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from pz_agents.models._choices import Choices
-from pz_agents.models.network.candidates import token_tree
 from pz_agents.types import Ids
 
 Integers = NDArray[np.int64]
@@ -38,10 +37,36 @@ class ReplyTree:
 def reply_tree(choices: Choices) -> ReplyTree:
     """Return the trie of ``choices``."""
     candidates = [np.array(ids, np.int32) for ids in choices]
-    ids, parents, sources = token_tree(candidates)
+    ids, parents, sources = _token_tree(candidates)
     owners = np.repeat(np.arange(len(choices)), [*map(len, choices)])
     columns = (ids, parents, sources, np.concatenate(candidates), owners)
     return ReplyTree(*(np.asarray(column, np.int64) for column in columns))
+
+
+def _token_tree(candidates: Sequence[Ids]) -> tuple[list[int], list[int], list[int]]:
+    """Return the candidates as a tree of tokens behind a prefix; common beginnings appear once.
+
+    A candidate's last token predicts nothing and is left out.
+
+    Returns:
+        The nodes' tokens [S], numbered from 1; their parents [S], each before its children, 0 being
+        the prefix's last token; and for every token of all candidates the node that predicts it.
+    """
+    nodes: dict[tuple[int, int], int] = {}
+    parents: list[int] = []
+    sources: list[int] = []
+    for candidate in candidates:
+        node = 0
+        for position, token in enumerate(np.asarray(candidate).tolist()):
+            sources.append(node)
+            if position == len(candidate) - 1:
+                break
+            key = (node, token)
+            if key not in nodes:
+                nodes[key] = len(nodes) + 1
+                parents.append(node)
+            node = nodes[key]
+    return [token for _, token in nodes], parents, sources
 
 
 @dataclass(frozen=True, slots=True, eq=False)

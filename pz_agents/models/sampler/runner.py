@@ -15,7 +15,7 @@ from pz_agents.types import Ids, LogProbs
 
 
 class Tables(NamedTuple):
-    """The ``pages`` of R texts, one text after another; where each ``starts``; their ``lengths``."""
+    """The ``pages`` of R texts in turn, where each text ``starts``, and their ``lengths``."""
 
     pages: Ids
     starts: Integers
@@ -115,7 +115,7 @@ class Runner(Protocol):
         """Store the keys and values of a pass; return the states of the wanted tokens."""
 
     def read_forest(self, texts: Sequence[Text], forest: Forest, *, layers: bool) -> States:
-        """Return the states of all nodes behind ``texts``, whose pages stay as they are."""
+        """Return the states of all nodes, at least one, behind ``texts``; no page changes."""
 
     def sample(self, states: Tensor, sources: Sequence[int], replies: Sequence[Reply]) -> Drawn:
         """Draw one token of each reply, after its row ``sources`` of ``states``."""

@@ -5,6 +5,7 @@ cache. A reply that ends makes room for the next. If the cache fills up, the you
 They keep their tokens: drawn again in another batch, they could end sooner, and bias the lengths.
 """
 
+import math
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import islice, pairwise
@@ -52,7 +53,7 @@ class Sampler:
         self._running: list[Reply] = []
         self._recent: deque[Text] = deque()
 
-    def clear(self, most_bytes: int) -> None:
+    def clear(self, most_bytes: float = math.inf) -> None:
         """Forget what was read. The cache's memory is freed if it exceeds ``most_bytes``."""
         self._pool.clear()
         self._recent.clear()
@@ -111,7 +112,7 @@ class Sampler:
         return drawn
 
     def _extend_replies(self, drawn: Drawn) -> None:
-        """Append the drawn tokens. A reply's text then ends before those that it must still read."""
+        """Append the drawn tokens. A reply's text ends before those that it has yet to read."""
         for reply, tokens, log_probs in zip(self._running, *drawn, strict=True):
             last = len(reply.tokens) + len(tokens) - 1
             reply.extend(tokens, log_probs)
@@ -159,7 +160,9 @@ class Sampler:
             for text in texts:
                 self._keep_briefly(text, max(2 * len(requests), _RECENT_PROMPTS))
             forest = grow_forest([candidates for _, candidates in group])
-            nodes = self.runner.read_forest(texts, forest, layers=layers)
+            nodes = States(ends.final[:0], np.empty((0, 3, ends.layers.shape[-1]), np.float32))
+            if len(forest.ids):
+                nodes = self.runner.read_forest(texts, forest, layers=layers)
             states = torch.cat([ends.final[sources], nodes.final])
             log_probs = self.runner.pick(states, forest.sources, forest.targets)
             bounds = np.cumsum([0, *(len(ids) for _, listed in group for ids in listed)]).tolist()
@@ -211,12 +214,16 @@ class Sampler:
 
         def read_pending() -> None:
             if pending:
-                results.append(self.runner.read(Pass.of(*zip(*pending)), layers=layers))
+                results.append(
+                    self.runner.read(Pass.of(*zip(*pending, strict=True)), layers=layers)
+                )
                 pending.clear()
 
         for groups, parts in _plan_reading(texts, additions):
             pool.reserve(sum(pool.pages_for(len(ids)) for ids in parts), texts)
-            longer = [pool.extend(texts[rows[0]], ids) for rows, ids in zip(groups, parts)]
+            longer = [
+                pool.extend(texts[rows[0]], ids) for rows, ids in zip(groups, parts, strict=True)
+            ]
             if pool.copies:
                 read_pending()
             self._prepare_pages()

@@ -1,52 +1,37 @@
 """Any causal language model that transformers can load from a folder, with batched sampling.
 
-The sample of a request depends on its own seed and on nothing else in the batch (up to rounding:
-batched matrix products differ in the last bits): token t is argmax(log-probs / T + Gumbel noise),
-the noise a hash of (seed, t, token id), the same on every device. Log-probs are float32 whatever
-the weights' type. The folder's own generation settings (top-p, repetition penalty) are not used.
-
-On a CPU, Llama and Qwen networks go through pz's own sampler (``_cpu``), with the same noise.
+A sample depends on its request's seed and on nothing else in the batch, up to rounding; see
+``sampler/draws.py``. Log-probs are float32 whatever the weights' type. The folder's own generation
+settings (top-p, repetition penalty) are not used. This file chooses who computes: pz's sampler
+with one of its runners, or ``padded.py``.
 """
 
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import torch
-from transformers import (
-    GenerationConfig,
-    LogitsProcessorList,
-    StoppingCriteriaList,
-)
+from transformers import GenerationConfig
 
 from pz_agents.errors import ModelError
-from pz_agents.models import _cpu
+from pz_agents.models import _cpu, _gpu
 from pz_agents.models._choices import Constraint, allowed_next
 from pz_agents.models._cpu.half_precision import HalfProducts
-from pz_agents.models._cpu.packed import Packed, packs
 from pz_agents.models._scoring import PREFIX_BYTES, ScoreRequest
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
 from pz_agents.models.files.origin import Origin as Origin
 from pz_agents.models.hidden_states import HiddenStates
 from pz_agents.models.network.architecture import (
-    CACHE,
     context_of,
     continues_right,
     kv_bytes_per_token,
-    position_switch,
     reads_ahead,
-    takes_batches,
-    takes_padding,
     vocabulary_of,
 )
-from pz_agents.models.network.candidates import keeps_conversations, score_candidates
-from pz_agents.models.network.conversations import Prefix, join, split
 from pz_agents.models.protocol import (
     Completion,
     ConstrainingModel,
@@ -55,10 +40,11 @@ from pz_agents.models.protocol import (
     check_request,
 )
 from pz_agents.models.sampler.replies import Reply
-from pz_agents.models.transformers.batches import group_requests, read_batch, scores_in_batches
-from pz_agents.models.transformers.hidden import read_behind_cache, read_candidates
-from pz_agents.models.transformers.prefixes import PrefixCache, reuses_prefixes
-from pz_agents.models.transformers.sampling import RowEnds, SeededChoice
+from pz_agents.models.sampler.runner import Runner
+from pz_agents.models.sampler.scheduler import Sampler
+from pz_agents.models.sampler.torch_runner import TorchRunner
+from pz_agents.models.sampler.twin import is_pageable
+from pz_agents.models.transformers.padded import PaddedSampler
 from pz_agents.models.weights.adapters import (
     check_state,
     has_adapter,
@@ -68,12 +54,9 @@ from pz_agents.models.weights.adapters import (
 from pz_agents.models.weights.loading import read_tokenizer
 from pz_agents.models.weights.mapped import MappedNetwork, map_network
 from pz_agents.models.weights.reading import TAKES, read_network
-from pz_agents.models.weights.stamps import stamp_weights
+from pz_agents.models.weights.stamps import stamp_structure, stamp_weights
 from pz_agents.types import Ids, LogProbs
 from pz_envs.files import check_output
-
-if TYPE_CHECKING:
-    from pz_agents.models.sampler.scheduler import Sampler
 
 HOST = "host"
 """In place of a device: the host's memory, with the type that the default device would take."""
@@ -93,11 +76,9 @@ def disable_cudnn_attention(device: torch.device) -> None:
         torch.backends.cuda.enable_cudnn_sdp(False)
 
 
-def _compile(network: Any, release: Callable[[], None] = lambda: None) -> Sampler:
-    from pz_agents.models._cpu.runner import CompiledRunner
-    from pz_agents.models.sampler.scheduler import Sampler
-
-    return Sampler(CompiledRunner(network, release), PREFIX_BYTES)
+def _choose_cache_bytes(device: torch.device) -> int:
+    """Return the size of a KV cache that no memory plan has sized: half of a card's free memory."""
+    return torch.cuda.mem_get_info(device)[0] // 2 if device.type == "cuda" else PREFIX_BYTES
 
 
 def _prepare_network(network: Any) -> None:
@@ -117,7 +98,6 @@ class TransformersModel(ConstrainingModel):
         device: a torch device or ``HOST``; None takes CUDA when there is one. CUDA weights are
             bfloat16. CPU weights are float32, or stay 16-bit while a large model only plays.
         name: what a table shows; None takes the folder's name, or that of the run it is of.
-        batch_tokens: most tokens (prompt and reply, padding included) in one batch.
         template_arguments: variables of the chat template, such as ``enable_thinking``.
 
     Attributes:
@@ -125,7 +105,8 @@ class TransformersModel(ConstrainingModel):
         origin: what a folder of trained weights has from this one.
         vocabulary: how many token ids there are.
         autocast: the type of transformers' matrix products; None: that of the weights.
-        cache_bytes: the size of the prefix cache on a GPU, from the next ``clear_caches`` on.
+        cache_bytes: the most that the KV cache grows to; 0: it depends on the device.
+        idle_cache_bytes: ``clear_caches`` frees a card's KV cache if it is larger.
         report_form: the form of R3L's report that the model was taught.
 
     Raises:
@@ -133,7 +114,10 @@ class TransformersModel(ConstrainingModel):
     """
 
     can_choose = True
-    cache_bytes = PREFIX_BYTES
+    cache_bytes = idle_cache_bytes = 0
+    _sampler: Sampler | None = None
+    _structure: object = None
+    _weights: object = None
     _mapped: MappedNetwork | None = None
     _half_products: HalfProducts | None = None
 
@@ -143,7 +127,6 @@ class TransformersModel(ConstrainingModel):
         *,
         device: str | None = None,
         name: str | None = None,
-        batch_tokens: int = 32_768,
         template_arguments: Mapping[str, Any] | None = None,
     ) -> None:
         folder = Path(folder)
@@ -151,7 +134,6 @@ class TransformersModel(ConstrainingModel):
         disable_cudnn_attention(target)
         self._device = torch.device("cpu") if device == HOST else target
         self._dtype = torch.bfloat16 if target.type == "cuda" else torch.float32
-        self._batch_tokens = batch_tokens
         self.autocast: torch.dtype | None = None
         chat = read_tokenizer(folder, template_arguments)
         self._may_compile = _cpu.is_enabled()
@@ -169,8 +151,6 @@ class TransformersModel(ConstrainingModel):
         self.report_form = str(getattr(config, "pz_report", "json"))
         self.max_context = context_of(config, chat.tokenizer)
         self.vocabulary = vocabulary_of(network)
-        self._prefixes = PrefixCache()
-        self._sampler: Sampler | None = None
         self._refuse_unfit(network, folder)
 
     def _load_network(self, folder: Path, target: torch.device) -> Any:
@@ -196,7 +176,7 @@ class TransformersModel(ConstrainingModel):
         """
         if self._mapped is None:
             raise AttributeError("network")
-        self._sampler, self._half_products, self._prefixes = None, None, PrefixCache()
+        self._sampler = self._half_products = None
         network, self._mapped = self._mapped.to_float32(), None
         _prepare_network(network)
         return network
@@ -218,7 +198,6 @@ class TransformersModel(ConstrainingModel):
         """The network that answers, in the type that it has now."""
         return self._mapped.network if self._mapped and self.is_mapped else self.network
 
-    @torch.no_grad()
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         """Sample one completion a request, in order; see ``LanguageModel``."""
         for request in requests:
@@ -226,21 +205,9 @@ class TransformersModel(ConstrainingModel):
             self._check_ids(request.prompt_ids)
             if request.choices:
                 self._check_ids(np.fromiter(chain.from_iterable(request.choices), np.int64))
-        if sampler := self._cpu_sampler():
-            return self._generate_on_cpu(sampler, requests)
-        return self._generate_batches(requests)
-
-    def _generate_batches(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
-        order = sorted(
-            range(len(requests)),
-            key=lambda i: (-len(requests[i].prompt_ids), -requests[i].max_new_tokens),
-        )
-        self._refresh_prefixes()
-        completions: dict[int, Completion] = {}
-        for batch in self._batches(order, requests):
-            answers = self._generate_batch([requests[i] for i in batch])
-            completions.update(zip(batch, answers, strict=True))
-        return [completions[i] for i in range(len(requests))]
+        replies = [*map(self._open_reply, requests)]
+        self._find_sampler().generate(replies)
+        return [*map(self._complete, replies)]
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``, computed once."""
@@ -255,31 +222,7 @@ class TransformersModel(ConstrainingModel):
     def read_hidden_states(self, requests: Sequence[ScoreRequest]) -> Iterator[HiddenStates]:
         """Yield ``score`` of each request with the hidden states of the same pass."""
         self._check_requests(requests)
-        if sampler := self._cpu_sampler():
-            return sampler.score(requests, layers=True)
-        if scores_in_batches(self._player):
-            return self._read_batches(requests, with_states=True)
-        return (self._read_states(*request) for request in requests)
-
-    def _read_batches(
-        self, requests: Sequence[ScoreRequest], *, with_states: bool
-    ) -> Iterator[HiddenStates]:
-        self._refresh_prefixes()
-        network, cache = self._player, self._prefixes
-        for group, prefixes in group_requests(requests, cache, self._batch_tokens):
-            with self._products():
-                if keeps_conversations(network):
-                    states = read_batch(network, group, prefixes, cache, with_states=with_states)
-                else:
-                    states = read_candidates(network, group, self.autocast)
-            yield from states
-
-    def _read_states(self, prefix: Ids, candidates: Sequence[Ids]) -> HiddenStates:
-        self._refresh_prefixes()
-        with self._products():
-            if reuses_prefixes(self._player):
-                return read_behind_cache(self._player, prefix, candidates, self._prefixes.read)
-            return read_candidates(self._player, [(prefix, candidates)], self.autocast)[0]
+        return self._find_sampler().score(requests, layers=True)
 
     def _check_requests(self, requests: Sequence[ScoreRequest]) -> None:
         for prefix_ids, candidates in requests:
@@ -290,19 +233,7 @@ class TransformersModel(ConstrainingModel):
         self._check_requests(requests)
         if not any(len(candidates) for _, candidates in requests):
             return [[] for _ in requests]
-        if sampler := self._cpu_sampler():
-            return [scored.log_probs for scored in sampler.score(requests, layers=False)]
-        is_one_text = sum(len(candidates) for _, candidates in requests) == 1  # it needs no mask
-        if not is_one_text and scores_in_batches(self._player):
-            listed = [(prefix, candidates) for prefix, candidates in requests if len(candidates)]
-            read = self._read_batches(listed, with_states=False)
-            return [next(read).log_probs if len(candidates) else [] for _, candidates in requests]
-        self._refresh_prefixes()
-        with self._products():
-            return [
-                score_candidates(self._player, *request, self._prefixes.read)
-                for request in requests
-            ]
+        return [scored.log_probs for scored in self._find_sampler().score(requests, layers=False)]
 
     def load_weights(self, source: Path) -> int:
         """Load a folder's weights in place; see ``LanguageModel``.
@@ -352,61 +283,77 @@ class TransformersModel(ConstrainingModel):
 
     def clear_caches(self) -> None:
         """Forget what was read, so that later answers are rounded as those of a fresh model."""
-        self._prefixes = PrefixCache()
-        self._sampler = None
+        self._weights = None
+        if self._sampler is not None and self._device.type != "cpu":
+            self._sampler.clear(self.idle_cache_bytes)  # its graphs took long to make
+        else:
+            self._sampler = None
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the attributes for a copy, without the sampler: its cache holds addresses."""
-        unset = dict.fromkeys(("_sampler", "_mapped", "_half_products"))
-        return {**vars(self), "network": self.network, "_prefixes": PrefixCache(), **unset}
+        unset = dict.fromkeys(("_sampler", "_structure", "_weights", "_mapped", "_half_products"))
+        return {**vars(self), "network": self.network, **unset}
 
-    def _cpu_sampler(self) -> Sampler | None:
-        """Return pz's own sampler with the current weights; None where transformers computes."""
-        if self.is_mapped and self._half_products is not None:
-            return None
-        if self._mapped is not None and self.is_mapped and self._may_compile:
-            network = self._mapped.network  # checks its files, which the sampler still reads
-            if self._sampler is None:
-                self._sampler = _compile(network, self._mapped.release)
-        elif not (self._may_compile and _cpu.is_supported(self.network)):
+    def _find_sampler(self) -> Sampler | PaddedSampler:
+        """Return the sampler for the network as it is now, with its present weights."""
+        network, products = self._player, self._half_products if self.is_mapped else None
+        may_compile = self._may_compile and products is None
+        is_compiled = may_compile and _cpu.is_supported(network, any_type=self.is_mapped)
+        if not (is_compiled or is_pageable(network)):
             self._sampler = None
-        elif self._sampler is None or self._stamp != stamp_weights(self.network, self.version):
-            self._sampler = None  # frees the old copy of the weights before the new one is made
-            self._sampler = _compile(self.network)
-            self._stamp: object = stamp_weights(self.network, self.version)
+            return PaddedSampler(network, self.end_of_turn_id, self.autocast, products)
+        weights = stamp_weights(network, self.version)
+        structure = stamp_structure(network), is_compiled, self.autocast, self.cache_bytes
+        if self._sampler is not None and structure == self._structure:
+            runner = self._sampler.runner
+            if weights != self._weights and isinstance(runner, TorchRunner):
+                runner.twin.refresh()
+                self._sampler.clear()
+                self._weights = weights
+            if weights == self._weights:
+                return self._sampler
+            del runner
+        self._sampler = None  # frees the old copy of the weights before the new one is made
+        cache_bytes = self.cache_bytes or _choose_cache_bytes(network.device)
+        self._sampler = Sampler(self._make_runner(network, is_compiled, products), cache_bytes)
+        self._structure, self._weights = structure, weights
         return self._sampler
 
-    def _constraint(self, request: GenerateRequest) -> Constraint | None:
-        """Return what restricts one reply to ``request``; None if it is free."""
+    def _make_runner(
+        self, network: Any, is_compiled: bool, products: HalfProducts | None
+    ) -> Runner:
+        if is_compiled:
+            from pz_agents.models._cpu.runner import CompiledRunner
+
+            return CompiledRunner(network, self._mapped.release if self._mapped else lambda: None)
+        runner = TorchRunner(network, self.autocast, products)
+        if _gpu.has_kernels(network.device):
+            from pz_agents.models._gpu.sampling import speed_up
+
+            speed_up(runner, network)
+        return runner
+
+    def _open_reply(self, request: GenerateRequest) -> Reply:
+        constraint: Constraint | None = None
         if request.grammar is not None:
-            return self.chat_tokenizer.grammars.compile(request.grammar).matcher().allowed_next
-        return partial(allowed_next, request.choices) if request.choices else None
+            grammar = self.chat_tokenizer.grammars.compile(request.grammar)
+            constraint = grammar.matcher().allowed_next
+        elif request.choices:
+            constraint = partial(allowed_next, request.choices)
+        stop = self._stop_rule(request) if request.stops else None
+        return Reply(request, self._ends.union(request.stop_ids), stop, constraint)
 
-    def _generate_on_cpu(
-        self, sampler: Sampler, requests: Sequence[GenerateRequest]
-    ) -> list[Completion]:
-        replies = [
-            Reply(r, self._ends.union(r.stop_ids), self._stop_rule(r), self._constraint(r))
-            for r in requests
-        ]
-        sampler.generate(replies)
-        return [
-            self._completion(
-                reply.request,
-                np.array(reply.tokens, np.int32),
-                np.array(reply.log_probs, np.float32),
-                len(reply.tokens) if reply.finish == "stop" else None,
-            )
-            for reply in replies
-        ]
-
-    def _refresh_prefixes(self) -> None:
-        self._prefixes.refresh(self._player, (self.version, self.autocast), self.cache_bytes)
-
-    def _products(self) -> AbstractContextManager[Any]:
-        if self.is_mapped and self._half_products is not None:
-            return self._half_products
-        return torch.autocast(self._device.type, self.autocast, enabled=self.autocast is not None)
+    def _complete(self, reply: Reply) -> Completion:
+        request, tokens = reply.request, np.array(reply.tokens, np.int32)
+        text = self.decode(tokens[:-1] if reply.tokens[-1] in reply.ends else tokens)
+        completion = Completion(
+            token_ids=tokens,
+            log_probs=np.array(reply.log_probs, np.float32),
+            text=self.reply_text(request.prompt_ids, text),
+            finish=reply.finish or "length",
+            version=self.version,
+        )
+        return self._add_masks(request, completion)
 
     def _refuse_unfit(self, network: Any, folder: Path) -> None:
         """Raise a ``ModelError`` where answers would be wrong, or would fail later."""
@@ -444,164 +391,3 @@ class TransformersModel(ConstrainingModel):
                 f"{self.name} has no embedding for token {wrong}. Allowed: 0 to "
                 f"{self.vocabulary - 1}"
             )
-
-    def _batches(
-        self, order: Sequence[int], requests: Sequence[GenerateRequest]
-    ) -> Iterator[list[int]]:
-        """Split ``order`` (longest prompt first) so that no batch exceeds ``batch_tokens``.
-
-        Requests go together only where that does not change their answers.
-        """
-        lengths = {len(request.prompt_ids) for request in requests}
-        mixed = len(lengths) == 1 or takes_padding(self._player)
-        together = len(requests) == 1 or takes_padding(self._player) or takes_batches(self._player)
-        switch = position_switch(self._player)
-        batch: list[int] = []
-        longest = new = 0
-        for i in order:
-            length, wanted = len(requests[i].prompt_ids), requests[i].max_new_tokens
-            reach = longest + max(new, wanted)
-            # The longest row decides the positions of all, so no row may switch before another.
-            switches = switch is not None and length <= switch < reach - 1
-            apart = not together or (length < longest and (switches or not mixed))
-            if batch and (apart or (len(batch) + 1) * reach > self._batch_tokens):
-                yield batch
-                batch, longest, new = [], 0, 0
-            longest, new = max(longest, length), max(new, wanted)
-            batch.append(i)
-        if batch:
-            yield batch
-
-    def _generate_batch(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
-        prompts = [request.prompt_ids for request in requests]
-        goes_on = any(request.goes_on for request in requests)
-        keeps = keeps_conversations(self._player) if goes_on else reuses_prefixes(self._player)
-        if keeps and packs(self._player):
-            with self._products():
-                return self._generate_packed(requests, goes_on)
-        kept = self._read_before(prompts) if keeps else [None] * len(prompts)
-        batch = join(prompts, kept, self.end_of_turn_id)
-        width = batch.ids.shape[1]
-        sampler = SeededChoice(requests, self._device, map(self._constraint, requests))
-        stop = RowEnds(requests, self._ends, width, self._device, self._stop_rule)
-        sequences, mask = batch.ids.to(self._device), batch.mask.to(self._device)
-        ends = [width + max(request.max_new_tokens for request in requests)]
-        switch = position_switch(self._player)
-        if switch is not None and width <= switch < ends[0] - 1:
-            ends.insert(0, switch + 1)  # all is read again there, with the other positions
-        for end in ends:
-            if stop.ended.all():
-                break
-            mask = torch.nn.functional.pad(mask, (0, sequences.shape[1] - mask.shape[1]), value=1)
-            with self._products():
-                sequences = self._player.generate(
-                    input_ids=sequences,
-                    attention_mask=mask,
-                    generation_config=GenerationConfig(
-                        do_sample=False,
-                        max_new_tokens=end - sequences.shape[1],
-                        pad_token_id=self.end_of_turn_id,
-                    ),
-                    logits_processor=LogitsProcessorList([sampler]),
-                    stopping_criteria=StoppingCriteriaList([stop]),
-                    **({CACHE: batch.cache} if keeps else {}),
-                )
-        completions = self._completions(requests, sequences[:, width:], sampler, stop)
-        if keeps and goes_on:
-            self._prefixes.release(prompts)
-            self._keep(prompts, completions, partial(split, batch))
-        return completions
-
-    def _generate_packed(
-        self, requests: Sequence[GenerateRequest], goes_on: bool
-    ) -> list[Completion]:
-        """Sample without padding; a row that has ended leaves the batch."""
-        prompts = [request.prompt_ids for request in requests]
-        kept = [self._prefixes.find(ids) for ids in prompts]
-        if goes_on:
-            self._prefixes.release(prompts)
-        batch = Packed(self._player, prompts, kept)
-        sampler = SeededChoice(requests, self._device, map(self._constraint, requests))
-        stop = RowEnds(requests, self._ends, 0, self._device, self._stop_rule)
-        tokens = torch.empty(len(requests), 0, dtype=torch.int64)
-        live = list(range(len(requests)))
-        while live:
-            chosen = sampler.choose((row, batch.logits[row][None]) for row in live)
-            tokens = torch.cat([tokens, chosen], 1)
-            ended = stop(tokens, None).tolist()
-            if live := [row for row in live if not ended[row]]:
-                batch.read({row: tokens[row, -1:].numpy() for row in live})
-        completions = self._completions(requests, tokens, sampler, stop)
-        if goes_on:
-            self._keep(prompts, completions, batch.prefix)
-        return completions
-
-    def _keep(
-        self,
-        prompts: Sequence[Ids],
-        completions: Sequence[Completion],
-        prefix_of: Callable[[int, Ids], Prefix],
-    ) -> None:
-        """Keep each row's conversation for its next turn."""
-        for row, completion in enumerate(completions):
-            # The last token was sampled and not read.
-            ids = np.concatenate([prompts[row], completion.token_ids[:-1]])
-            self._prefixes.keep(prefix_of(row, ids))
-
-    def _read_before(self, prompts: Sequence[Ids]) -> list[Prefix | None]:
-        """Return what was kept of each prompt; one that several requests have is read once here."""
-        kept = [self._prefixes.find(ids) for ids in prompts]
-        counts = Counter(ids.tobytes() for ids in prompts)
-        continues = reuses_prefixes(self._player)
-        shared, starts = {}, {}
-        for ids, prefix in zip(prompts, kept, strict=True):
-            unread = len(ids) - (len(prefix.ids) if prefix else 0)
-            if counts[ids.tobytes()] > 1 and unread > 1 and (continues or not prefix):
-                shared[ids.tobytes()], starts[ids.tobytes()] = ids[:-1], prefix
-        if not shared:
-            return kept
-        batch = join([*shared.values()], [*starts.values()], self.end_of_turn_id)
-        with self._products():
-            self._player.generate(
-                input_ids=batch.ids.to(self._device),
-                attention_mask=batch.mask.to(self._device),
-                generation_config=GenerationConfig(
-                    do_sample=False, max_new_tokens=1, pad_token_id=self.end_of_turn_id
-                ),
-                **{CACHE: batch.cache},
-            )
-        read = {key: split(batch, row, shared[key]) for row, key in enumerate(shared)}
-        return [read.get(ids.tobytes(), prefix) for ids, prefix in zip(prompts, kept, strict=True)]
-
-    def _completions(
-        self,
-        requests: Sequence[GenerateRequest],
-        sampled: torch.Tensor,
-        sampler: SeededChoice,
-        stop: RowEnds,
-    ) -> list[Completion]:
-        """Return what each row of ``sampled`` [B, N] says."""
-        tokens = sampled.cpu().numpy().astype(np.int32)
-        log_probs = torch.stack(sampler.log_probs, 1).cpu().numpy()
-        return [
-            self._completion(request, tokens[row], log_probs[row], stop.told.get(row))
-            for row, request in enumerate(requests)
-        ]
-
-    def _completion(
-        self, request: GenerateRequest, tokens: Ids, log_probs: LogProbs, told: int | None
-    ) -> Completion:
-        """Return what a row says; ``told`` is after how many tokens a stop text was complete."""
-        tokens = tokens[: min(told or len(tokens), request.max_new_tokens)]
-        ends = self._ends.union(request.stop_ids)
-        stops = [index for index, token in enumerate(tokens.tolist()) if token in ends]
-        length = stops[0] + 1 if stops else len(tokens)
-        text = self.decode(tokens[: length - 1] if stops else tokens)
-        completion = Completion(
-            token_ids=tokens[:length].copy(),
-            log_probs=log_probs[:length].copy(),
-            text=self.reply_text(request.prompt_ids, text),
-            finish="stop" if stops or told else "length",
-            version=self.version,
-        )
-        return self._add_masks(request, completion)

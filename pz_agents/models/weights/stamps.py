@@ -10,17 +10,27 @@ _PROBES = 16
 _ADAPTER_STATE = ("_disable_adapters", "_active_adapter", "scaling")
 
 
+def stamp_structure(network: Any) -> list[object]:
+    """Return a value that changes when modules, tensors or the adapters' state are replaced."""
+    stamp: list[object] = []
+    for module in network.modules():
+        attributes = vars(module)
+        stamp.append(id(module))
+        if "_disable_adapters" in attributes:
+            stamp.append([str(attributes.get(name)) for name in _ADAPTER_STATE])
+        for weight in module._parameters.values():
+            stamp.append(weight.data_ptr() if type(weight) is torch.nn.Parameter else id(weight))
+    return stamp
+
+
 def stamp_weights(network: Any, version: object) -> list[object]:
-    """Return a value that changes when the weights, the adapters' state or ``version`` do.
+    """Return a value that changes when the weights' values or ``version`` do.
 
     Torch counts most writes to a tensor, but not those through ``.data`` or by a fused optimizer.
     So some entries are part of the value too, except of 16-bit weights on a CPU: these are views
     of their files, which nobody writes to.
     """
     stamp: list[object] = [version]
-    for attributes in map(vars, network.modules()):
-        if "_disable_adapters" in attributes:
-            stamp.append([str(attributes.get(name)) for name in _ADAPTER_STATE])
     on_gpu = []
     for weight in network.parameters():
         if type(weight) is not torch.nn.Parameter:  # quantized
@@ -30,7 +40,7 @@ def stamp_weights(network: Any, version: object) -> list[object]:
         if not weight.is_cpu:
             on_gpu.append(weight.detach().flatten()[::step].float())
         elif weight.dtype is torch.float32:
-            stamp.append((weight.data_ptr(), weight.detach().numpy().reshape(-1)[::step].tobytes()))
+            stamp.append(weight.detach().numpy().reshape(-1)[::step].tobytes())
     if on_gpu:
         stamp.append(torch.cat(on_gpu).tolist())
     return stamp

@@ -8,8 +8,9 @@ import numpy as np
 import pytest
 import torch
 from network_cases import IDS, NETWORKS, make_network
+from sampler_cases import make_requests
 
-from pz_agents.models import GenerateRequest, _cpu, load_model
+from pz_agents.models import _cpu, load_model
 from pz_agents.models._trie_scores import text_states
 from pz_agents.models.network.candidates import score_whole
 from pz_envs._records.splits import warn_once
@@ -30,17 +31,14 @@ def model(tiny):
     return model
 
 
+def is_compiled(model):
+    return type(model._sampler.runner).__name__ == "CompiledRunner"
+
+
 def reference_of(model):
     reference = copy.copy(model)
     reference._may_compile = False
     return reference
-
-
-def make_requests(lengths=(1, 2, 15, 16, 17, 32, 33, 70, 70, 300), **settings):
-    return [
-        GenerateRequest(IDS[:length], 6, seed=row - 3, **settings)
-        for row, length in enumerate(lengths)
-    ]
 
 
 def assert_same(found, expected, tolerance=0.0):
@@ -54,42 +52,14 @@ def assert_same(found, expected, tolerance=0.0):
 def test_samples_and_scores_are_those_of_transformers(model, name):
     architecture, settings = NETWORKS[name]
     model.network = make_network(architecture, **settings)
-    requests = make_requests(temperature=0.8)
+    requests = make_requests((1, 2, 15, 16, 17, 32, 33, 70, 70, 300), temperature=0.8)
     assert_same(model.generate(requests), reference_of(model).generate(requests), 1e-4)
-    assert model._sampler is not None
+    assert is_compiled(model)
     candidates = [IDS[:3], IDS[:5], IDS[:5], IDS[4:44], IDS[:0], IDS[:1], IDS[[0, 9, 9]]]
     for prefix in (IDS[:40], IDS[:90], IDS[:35], IDS[:1]):
         expected = score_whole(model.network, prefix, candidates)
         for found, wanted in zip(model.score(prefix, candidates), expected, strict=True):
             np.testing.assert_allclose(found, wanted, atol=1e-4)
-
-
-@pytest.mark.parametrize(
-    "settings", [{"temperature": 0}, {"top_k": 3}, {"top_p": 0.3}, {"top_k": 9, "top_p": 0.5}]
-)
-def test_sampling_settings_mean_what_they_mean_in_transformers(model, settings):
-    requests = make_requests(range(1, 20), **settings)
-    assert_same(model.generate(requests), reference_of(model).generate(requests), 1e-4)
-
-
-def test_choices_restrict_both_samplers_alike(model):
-    end = model.end_of_turn_id
-    choices = ((7, 8, 9, end), (7, 8, 10, 11, end), (7, 8, end), (12, 13, end))
-    requests = [*make_requests(range(1, 20), choices=choices), *make_requests([5])]
-    found = model.generate(requests)
-    assert {tuple(reply.token_ids.tolist()) for reply in found[:-1]} <= set(choices)
-    assert_same(found, reference_of(model).generate(requests), 1e-4)
-
-
-def test_each_row_ends_by_its_own_rule(model):
-    requests = make_requests([5, 6, 7, 8])
-    whole = model.generate(requests)
-    requests[0] = replace(requests[0], max_new_tokens=1)
-    requests[1] = replace(requests[1], stop_ids=(int(whole[1].token_ids[1]),))
-    requests[2] = replace(requests[2], stops=(whole[2].text[:2],))
-    found = model.generate(requests)
-    assert [each.finish for each in found] == ["length", "stop", "stop", "length"]
-    assert_same(found, reference_of(model).generate(requests), 1e-4)
 
 
 @pytest.mark.parametrize("width", [128, _cpu.INTEGER_WIDTH])
@@ -108,33 +78,6 @@ def test_a_row_does_not_depend_on_its_batch_or_on_earlier_calls_bit_for_bit(mode
             )
             for row, (request, reply) in enumerate(zip(requests, found, strict=True))
         ]
-
-
-def test_shared_and_kept_tokens_are_read_once(model, monkeypatch):
-    from pz_agents.models._cpu.network import Network
-
-    counts, read = [], Network.read
-
-    def count(self, texts, additions, **options):
-        counts.append(sum(map(len, additions)))
-        return read(self, texts, additions, **options)
-
-    monkeypatch.setattr(Network, "read", count)
-    requests = [GenerateRequest(IDS[:n], 1, seed=n, goes_on=True) for n in (50, 50, 60)]
-    model.generate(requests)
-    assert counts == [50, 10]
-    model.generate([replace(requests[2], prompt_ids=IDS[:67])])
-    assert counts[2:] == [7]
-    nodes, read_layers = [], Network.read_layers
-
-    def count_nodes(self, texts, forest):
-        nodes.append(len(forest.ids))
-        return read_layers(self, texts, forest)
-
-    monkeypatch.setattr(Network, "read_layers", count_nodes)
-    model.score(IDS[:100], [IDS[:1]])
-    model.score(IDS[:104], [IDS[:3], IDS[:4]])
-    assert (counts[3:], nodes) == ([100, 4], [0, 3])
 
 
 def test_integer_products_stay_close_and_threads_change_no_bit(model, monkeypatch):
@@ -178,32 +121,12 @@ def step_fused_optimizer(model):
     torch.optim.AdamW(model.network.parameters(), lr=0.01, fused=True).step()
 
 
-@pytest.mark.parametrize(
-    "change",
-    [
-        step_fused_optimizer,
-        lambda model: model.network.model.layers[0].mlp.up_proj.weight.data.mul_(2),
-        lambda model: model.network.model.layers[0].mlp.up_proj.weight.detach()[1, 1].add_(9),
-        lambda model: model.load_state({k: 2 * v for k, v in model.network.state_dict().items()}),
-        lambda model: setattr(model, "network", make_network("qwen2")),
-    ],
-)
-def test_the_sampler_follows_changed_weights(model, change):
-    model.generate(make_requests([20], goes_on=True))
-    requests = make_requests([40])
-    (before,) = model.generate(requests)
-    change(model)
-    after = model.generate(requests)
-    assert not np.array_equal(before.log_probs, after[0].log_probs)
-    assert_same(after, reference_of(model).generate(requests), 1e-4)
-
-
 def pay(completions, **_):
     return [float(sum(map(ord, str(completion))) % 7) for completion in completions]
 
 
 def test_a_run_uses_the_sampler_and_resumes_to_the_same_bytes(tiny, tmp_path, monkeypatch):
-    from pz_agents.models._cpu.sampler import Sampler
+    from pz_agents.models.sampler.scheduler import Sampler
     from pz_agents.training.run import train
     from pz_agents.training.settings import TrainSettings
 
@@ -247,7 +170,7 @@ def test_the_sampler_merges_an_adapter_and_follows_it(model):
     model.generate(requests)
     step_fused_optimizer(model)
     found = model.generate(requests)
-    assert model._sampler is not None
+    assert is_compiled(model)
     assert not np.array_equal(found[0].log_probs, start[0].log_probs)
     assert_same(found, reference_of(model).generate(requests), 1e-4)
     with without_adapter(model.network):
@@ -280,7 +203,7 @@ def test_the_switch_turns_the_sampler_off_and_refuses_other_values(monkeypatch):
     model = load_model("tiny", device="cpu")
     model.network = make_network()
     model.generate(make_requests([3]))
-    assert model._sampler is None
+    assert not is_compiled(model)
     monkeypatch.setenv("PZ_SAMPLER", "fast")
     with pytest.raises(ConfigError, match="PZ_SAMPLER is `fast`"):
         load_model("tiny")

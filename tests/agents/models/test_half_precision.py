@@ -109,6 +109,6 @@ def test_frozen_prior_follows_precision(precision, is_mapped, tmp_path, monkeypa
 def test_prior_frees_its_prefixes_for_an_update(tmp_path):
     trainer = make_trainer(SearchPriorTrainer, save(tmp_path))
     trainer.model.score(PROMPT, [PROMPT[:2]])
-    assert trainer.model._prefixes.find(PROMPT)
+    assert len(trainer.model._sampler._pool.match(PROMPT).ids)
     with trainer._updating():
-        assert not trainer.model._prefixes.find(PROMPT)
+        assert trainer.model._sampler is None

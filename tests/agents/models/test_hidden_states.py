@@ -1,4 +1,4 @@
-"""Both backends return the hidden states of a plain forward pass."""
+"""Every way of scoring returns the hidden states of a plain forward pass."""
 
 import numpy as np
 import pytest
@@ -7,13 +7,14 @@ from network_cases import IDS, tool
 from transformers import AutoModelForCausalLM
 
 from pz_agents.models import _trie_scores, load_model
-from pz_agents.models.transformers.hidden import read_candidates
+from pz_agents.models.transformers.padded import PaddedSampler
 
 
-@pytest.mark.parametrize("way", ["sampler", "trie", "paths"])
+@pytest.mark.parametrize("way", ["compiled", "torch", "trie", "paths"])
 def test_hidden_states_match_transformers(way, monkeypatch):
     model = load_model("mini")
-    monkeypatch.setattr(model, "_may_compile", way == "sampler")
+    monkeypatch.setattr(model, "_may_compile", way == "compiled")
+    monkeypatch.setattr("pz_agents.models.transformers.is_pageable", lambda _: way == "torch")
     monkeypatch.setattr(_trie_scores, "reads_tries", lambda _: way == "trie")
     candidates = [np.array(ids, np.int32) for ids in ([9, 8, 7], [9], [9, 8, 7], [5, 6])]
     requests = [(model.encode(text), candidates) for text in ("go north", "You are in a room.")]
@@ -41,7 +42,9 @@ def test_hidden_states_match_transformers(way, monkeypatch):
 @pytest.mark.parametrize("kind", ["llama4_text", "gemma3n_text"])
 def test_hidden_states_of_unusual_bodies(kind):
     network = AutoModelForCausalLM.from_config(tool().small_config(kind)).float().eval()
-    [states] = read_candidates(network, [(IDS[:5], [IDS[5:8], IDS[9:10]])], None)
+    [states] = PaddedSampler(network, 0, None, None).score(
+        [(IDS[:5], [IDS[5:8], IDS[9:10]])], layers=True
+    )
     with torch.no_grad():
         layers = network(torch.tensor(IDS[None, :7]), output_hidden_states=True).hidden_states
     for index, layer in enumerate([layers[0], layers[len(layers) // 2]]):

@@ -1,18 +1,14 @@
-"""What differs on a GPU, tried on a CPU: bfloat16 in the trials, rounds of sampling, no masks."""
+"""What differs on a GPU, tried on a CPU: bfloat16 in the trials."""
 
 from types import SimpleNamespace
 
-import numpy as np
 import pytest
 import torch
 from transformers import AutoConfig, AutoModelForCausalLM, GenerationConfig
 
-from pz_agents.models import GenerateRequest, vllm
-from pz_agents.models._trie_scores import candidate_log_probs
-from pz_agents.models.network import architecture, candidates
-from pz_agents.models.network.trie_layers import TrieLayers
-from pz_agents.models.protocol import Completion
-from pz_agents.models.transformers import rounds as _rounds
+from pz_agents.models import vllm
+from pz_agents.models.network import architecture
+from pz_agents.models.sampler import twin
 
 SIZES = {"vocab_size": 96, "hidden_size": 32, "intermediate_size": 32, "num_hidden_layers": 2}
 HEADS = {"num_attention_heads": 2, "num_key_value_heads": 2, "head_dim": 16}
@@ -35,19 +31,20 @@ def network_of(kind, dtype=torch.float32, **options):
 
 @pytest.mark.parametrize("kind", sorted(architecture.KNOWN_TYPES))
 def test_a_known_architecture_would_pass_every_trial(kind, monkeypatch):
-    expected = candidates.takes_tree_mask(network_of(kind))
-    monkeypatch.setattr(architecture, "_is_known", lambda network: False)
+    expected = twin.is_pageable(network_of(kind))
+    for module in (architecture, twin):
+        monkeypatch.setattr(module, "is_known", lambda network: False)
     network = network_of(kind)
     assert not architecture.reads_ahead(network)
-    assert all(trial(network) for trial in (*SOUND, candidates.shares_prefix))
-    assert candidates.takes_tree_mask(network) == expected
+    assert all(trial(network) for trial in SOUND)
+    assert twin.is_pageable(network) == expected
 
 
 def test_a_known_architecture_is_not_run_for_its_trials():
     network = network_of("qwen2", torch.bfloat16)
     network.register_forward_pre_hook(lambda *_: pytest.fail("it was run"))
     assert not architecture.reads_ahead(network)
-    assert all(trial(network) for trial in (*SOUND, candidates.shares_prefix))
+    assert all(trial(network) for trial in SOUND)
 
 
 def test_a_known_architecture_with_a_harmful_setting_is_found_out():
@@ -61,8 +58,7 @@ def test_rounding_decides_no_trial(kind, monkeypatch, caplog):
     network = network_of(kind, torch.bfloat16, num_attention_heads=2)
     weights = {name: value.clone() for name, value in network.state_dict().items()}
     assert not architecture.reads_ahead(network)
-    fast_ways = (candidates.takes_tree_mask, candidates.shares_prefix)
-    assert all(trial(network) for trial in (*SOUND, *fast_ways))
+    assert all(trial(network) for trial in (*SOUND, twin.is_pageable))
     assert "float32" not in caplog.text
     torch.testing.assert_close(network.state_dict(), weights, rtol=0, atol=0)
 
@@ -88,41 +84,6 @@ def test_a_model_that_cannot_run_in_float32_gets_a_warning_and_is_not_refused(mo
     network.get_input_embeddings().register_forward_hook(kernel)
     assert architecture.continues_right(network)
     assert "only 16 bits" in caplog.text
-
-
-def test_a_single_candidate_needs_no_mask_on_a_gpu(monkeypatch):
-    network = network_of("llama")
-    prefixes = [np.arange(3, 20), np.arange(30, 40)]
-    choices = [[np.array([5, 6, 7])], [np.array([8, 9])]]
-
-    def scores():
-        learned = candidate_log_probs(network, prefixes, choices)[0].detach().numpy()
-        played = candidates.score_candidates(network, prefixes[0], choices[0])
-        return np.concatenate([learned, *played])
-
-    with_mask = scores()
-    monkeypatch.setattr(candidates, "prefers_no_mask", lambda network: True)
-    monkeypatch.setattr(TrieLayers, "visible", lambda *_: pytest.fail("a mask was built"))
-    monkeypatch.setattr(candidates, "additive_mask", lambda *_: pytest.fail("a mask was built"))
-    np.testing.assert_allclose(scores(), with_mask, atol=1e-5)
-
-
-def test_only_long_replies_are_sampled_with_a_long_limit():
-    lengths = [100] * 60 + [512, 513, 3000, 9000]
-    requests = [GenerateRequest(np.ones(2700, np.int32), 8000, seed) for seed in range(64)]
-    rounds = []
-
-    def sample(batch):
-        rounds.append((len(batch), batch[0].max_new_tokens))
-        return [reply(lengths[each.seed], each.max_new_tokens) for each in batch]
-
-    def reply(length, limit):
-        ids = np.ones(min(length, limit), np.int32)
-        return Completion(ids, ids, "", "stop" if length <= limit else "length", 0)
-
-    completions = _rounds.sample_in_rounds(sample, requests, 32_768)
-    assert [len(each.token_ids) for each in completions] == [*lengths[:-1], 8000]
-    assert rounds == [(64, 512), (3, 8000)]
 
 
 @pytest.mark.parametrize(

@@ -262,7 +262,7 @@ def test_a_taught_adapter_is_merged_when_loaded_and_runs_on_the_cpu_sampler(
     folder = tmp_path / "priors" / "adapter"
     make.make_taught_prior(recipe, folder, cache, lambda _: None)
     taught = load_model(str(folder), device="cpu")
-    assert (taught.name, taught._cpu_sampler() is not None) == ("adapter", True)
+    assert (taught.name, taught.cpu_cache_tokens > 0) == ("adapter", True)
     before, after = model.network.state_dict(), taught.network.state_dict()
     changed = [name for name in before if not torch.equal(before[name], after[name])]
     assert len(changed) == 7

@@ -22,6 +22,7 @@ class Runs:
         from pz_agents.llm_rl import gpu_check  # before any mistake patches what it imports
 
         threads.install()
+        mock.patch("pz_agents.models._gpu.has_kernels", return_value=False).start()
         mock.patch.multiple(gpu_check, LARGE_MODEL="tiny", _ROW_TOKENS=32).start()
         mock.patch("pz_agents.training.run.plot_metrics", return_value=[]).start()
         mock.patch("pz_agents.cluster.engine_pool.CHECK_SECONDS", 0.05).start()
@@ -124,13 +125,14 @@ class Runs:
 
         model, rng = load_model("tiny"), np.random.default_rng(0)
         model.network = wide_network("qwen2", model.vocabulary).to("cuda")
-        layer, passes, gaps = model.network.model.layers[0].mlp, [], []
+        passes, gaps = [], []
         commands = list(rng.integers(9, 99, (3, 3), np.int32))
-        model.score(commands[0], commands)  # makes the architecture's trials
+        model.score(commands[0], commands)
+        runner = model._sampler.runner
         with _recording():
             for shape in shapes:
                 requests = [(ids, commands) for ids in rng.integers(9, 99, shape, np.int32)]
-                with mock.patch.object(layer, "forward", side_effect=layer.forward) as forward:
+                with mock.patch.object(runner, "run_body", side_effect=runner.run_body) as forward:
                     *_, last = model.read_hidden_states(requests)
                     passes.append(forward.call_count)
                     forward.reset_mock()
