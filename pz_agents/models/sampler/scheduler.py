@@ -6,6 +6,7 @@ They keep their tokens: drawn again in another batch, they could end sooner, and
 """
 
 import math
+import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import islice, pairwise
@@ -44,7 +45,10 @@ class _Reading(NamedTuple):
 
 
 class Sampler:
-    """Samples and scores with a ``runner``, in a KV cache that grows up to ``cache_bytes``."""
+    """Samples and scores with a ``runner``, in a KV cache that grows up to ``cache_bytes``.
+
+    Calls from several threads take turns.
+    """
 
     def __init__(self, runner: Runner, cache_bytes: int) -> None:
         self.runner = runner
@@ -52,26 +56,29 @@ class Sampler:
         self._waiting: deque[Reply] = deque()
         self._running: list[Reply] = []
         self._recent: deque[Text] = deque()
+        self._lock = threading.Lock()
 
     def clear(self, most_bytes: float = math.inf) -> None:
         """Forget what was read. The cache's memory is freed if it exceeds ``most_bytes``."""
-        self._pool.clear()
-        self._recent.clear()
-        if self._pool.size * self.runner.page_bytes > most_bytes:
-            self.runner.allocate(0)
+        with self._lock:
+            self._pool.clear()
+            self._recent.clear()
+            if self._pool.size * self.runner.page_bytes > most_bytes:
+                self.runner.allocate(0)
 
     def generate(self, replies: Sequence[Reply]) -> None:
         """Sample each reply to its end."""
         for reply in replies:
             reply.unread = np.asarray(reply.request.prompt_ids, np.int32)
-        self._waiting = deque(sorted(replies, key=lambda reply: reply.unread.tobytes()))
-        try:
-            self._admit()
-            while self._running:
-                check_deadline()
-                self._step()
-        finally:
-            self._waiting, self._running = deque(), []
+        with self._lock:
+            self._waiting = deque(sorted(replies, key=lambda reply: reply.unread.tobytes()))
+            try:
+                self._admit()
+                while self._running:
+                    check_deadline()
+                    self._step()
+            finally:
+                self._waiting, self._running = deque(), []
 
     def _step(self) -> None:
         """Sample a token of each running reply, or several; replace those that end."""
@@ -153,34 +160,43 @@ class Sampler:
     def score(self, requests: Sequence[ScoreRequest], *, layers: bool) -> Iterator[HiddenStates]:
         """Yield the log-probs of each request's candidates, and with ``layers`` their states."""
         for group in self._group_requests(requests):
-            prompts = [np.asarray(ids, np.int32) for ids, _ in group]
-            kept = [*map(self._pool.match, prompts)]
-            additions = [ids[len(text.ids) :] for ids, text in zip(prompts, kept, strict=True)]
-            texts, ends, sources = self._read(kept, additions, layers=layers)
-            for text in texts:
-                self._keep_briefly(text, max(2 * len(requests), _RECENT_PROMPTS))
-            forest = grow_forest([candidates for _, candidates in group])
-            nodes = States(ends.final[:0], np.empty((0, 3, ends.layers.shape[-1]), np.float32))
-            if len(forest.ids):
-                nodes = self.runner.read_forest(texts, forest, layers=layers)
-            states = torch.cat([ends.final[sources], nodes.final])
-            log_probs = self.runner.pick(states, forest.sources, forest.targets)
-            bounds = np.cumsum([0, *(len(ids) for _, listed in group for ids in listed)]).tolist()
-            scores, first = (log_probs[start:end] for start, end in pairwise(bounds)), 0
-            for source, (_, candidates) in zip(sources, group, strict=True):
-                listed = list(islice(scores, len(candidates)))
-                if not layers:
-                    yield HiddenStates(listed, NO_LAYERS, NO_LAYERS)
-                    continue
-                own = forest.sources[first : (first := first + sum(map(len, listed)))]
-                tokens = nodes.layers[np.delete(own, first_tokens(listed)) - len(group)]
-                yield HiddenStates(listed, ends.layers[source, -1], tokens)
+            with self._lock:
+                scored = self._score_group(group, layers, max(2 * len(requests), _RECENT_PROMPTS))
+            yield from scored
+
+    def _score_group(
+        self, group: Sequence[ScoreRequest], layers: bool, most_kept: int
+    ) -> list[HiddenStates]:
+        prompts = [np.asarray(ids, np.int32) for ids, _ in group]
+        kept = [*map(self._pool.match, prompts)]
+        additions = [ids[len(text.ids) :] for ids, text in zip(prompts, kept, strict=True)]
+        texts, ends, sources = self._read(kept, additions, layers=layers)
+        for text in texts:
+            self._keep_briefly(text, most_kept)
+        forest = grow_forest([candidates for _, candidates in group])
+        nodes = States(ends.final[:0], np.empty((0, 3, ends.layers.shape[-1]), np.float32))
+        if len(forest.ids):
+            nodes = self.runner.read_forest(texts, forest, layers=layers)
+        states = torch.cat([ends.final[sources], nodes.final])
+        log_probs = self.runner.pick(states, forest.sources, forest.targets)
+        bounds = np.cumsum([0, *(len(ids) for _, listed in group for ids in listed)]).tolist()
+        parts = (log_probs[start:end] for start, end in pairwise(bounds))
+        scores = [list(islice(parts, len(candidates))) for _, candidates in group]
+        if not layers:
+            return [HiddenStates(listed, NO_LAYERS, NO_LAYERS) for listed in scores]
+        counts = np.cumsum([sum(map(len, listed)) for listed in scores])
+        predicting = np.split(forest.sources - len(group), counts[:-1])
+        return [
+            HiddenStates(listed, last, nodes.layers[np.delete(own, first_tokens(listed))])
+            for listed, last, own in zip(scores, ends.layers[sources, -1], predicting, strict=True)
+        ]
 
     def read_states(self, prefix: Ids, candidates: Sequence[Ids]) -> NDArray[np.float32]:
         """Return ``HiddenStates.tokens`` after the last layer, without the cost of the head."""
-        texts = self._read([EMPTY], [np.asarray(prefix, np.int32)]).texts
         forest = grow_forest([candidates])
-        nodes = self.runner.read_forest(texts, forest, layers=True)
+        with self._lock:
+            texts = self._read([EMPTY], [np.asarray(prefix, np.int32)]).texts
+            nodes = self.runner.read_forest(texts, forest, layers=True)
         return nodes.layers[forest.sources[forest.sources > 0] - 1, -1]
 
     def _group_requests(self, requests: Sequence[ScoreRequest]) -> Iterator[list[ScoreRequest]]:

@@ -6,6 +6,7 @@ settings (top-p, repetition penalty) are not used. This file chooses who compute
 with one of its runners, or ``padded.py``.
 """
 
+import threading
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from itertools import chain
@@ -60,6 +61,9 @@ from pz_envs.files import check_output
 
 HOST = "host"
 """In place of a device: the host's memory, with the type that the default device would take."""
+
+_CHOOSING = threading.RLock()
+"""Threads that share a model must not each build its sampler."""
 
 
 def default_device() -> torch.device:
@@ -296,6 +300,10 @@ class TransformersModel(ConstrainingModel):
 
     def _find_sampler(self) -> Sampler | PaddedSampler:
         """Return the sampler for the network as it is now, with its present weights."""
+        with _CHOOSING:
+            return self._renew_sampler()
+
+    def _renew_sampler(self) -> Sampler | PaddedSampler:
         network, products = self._player, self._half_products if self.is_mapped else None
         may_compile = self._may_compile and products is None
         is_compiled = may_compile and _cpu.is_supported(network, any_type=self.is_mapped)

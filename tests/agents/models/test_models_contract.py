@@ -488,7 +488,8 @@ def test_weights_of_another_architecture_are_refused(folders: dict[str, Path]) -
 
 def test_small_batches_give_the_same_samples(folders: dict[str, Path]) -> None:
     whole = TransformersModel(folders["random"], device="cpu")
-    split = TransformersModel(folders["random"], device="cpu", batch_tokens=150)
+    split = TransformersModel(folders["random"], device="cpu")
+    split.cache_bytes = 1
     requests = [
         GenerateRequest(whole.render([{"role": "user", "content": "?" * n}]), 8, n)
         for n in (1, 30, 2, 60, 5)

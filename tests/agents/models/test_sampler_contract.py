@@ -1,6 +1,7 @@
 """What pz's sampler promises, on every runner: its answers are those of plain passes."""
 
 import copy
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import numpy as np
@@ -202,6 +203,12 @@ def test_interrupted_call_leaves_the_sampler_usable(model):
     with deadline(0, lambda: next(checks)), pytest.raises(OutOfTime):
         model.generate(make_requests([20, 30], 40, goes_on=True))
     assert_plain(model, make_requests([25, 35]))
+
+
+def test_threads_take_turns(model):
+    with ThreadPoolExecutor(4) as threads:
+        calls = [make_requests([length, 9], goes_on=True) for length in range(1, 9)]
+        list(threads.map(lambda requests: assert_plain(model, requests), calls))
 
 
 def step_fused_optimizer(model):
