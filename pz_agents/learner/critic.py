@@ -6,7 +6,6 @@ transformers sequence classifier with one label, and is saved as one.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -31,7 +30,7 @@ from pz_agents.learner.policy import (
 )
 from pz_agents.models import check_model, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import PRETRAINED
-from pz_agents.models._trie_scores import read_nodes
+from pz_agents.models._trie_scores import read_body
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import has_weights
 from pz_agents.models.network.architecture import states_at
@@ -144,7 +143,7 @@ class Critic(RowUpdater):
         def compute() -> Tensor:
             with arithmetic.products(self.device):
                 if self._reads_tries() and len(batch.sampled_ids):
-                    states = read_nodes(body, partial(states_at, body), *batch.trie, arithmetic)
+                    states = read_body(body, *batch.trie, arithmetic)
                 else:
                     states = states_at(body, batch.predicting, input_ids=batch.ids)
                 values = self.module.score(states)

@@ -5,7 +5,8 @@ import logging
 import torch
 
 from pz_agents.algorithms import ALGORITHMS
-from pz_agents.errors import EngineFailureError
+from pz_agents.errors import EngineFailureError, ModelError
+from pz_agents.models._cpu import SWITCH
 from pz_agents.training.settings import TrainSettings
 
 ENGINE_GAP = {None: 1e-3, torch.bfloat16: 1.0}
@@ -15,29 +16,59 @@ bfloat16 alone parts those of smollm2 by up to 0.5."""
 ROUNDING_KL = 0.01
 """Nats a token, on average, that an engine's rounding to 16 bits explains; about 0.001 is usual."""
 
-MOST_MISMATCH_KL = 1.0
-"""Nats a token. Beyond it an engine samples from another model; rounding gives about 0.001."""
+MOST_EXACT_KL, MOST_MISMATCH_KL = 1e-4, 0.05
+"""Nats a token between sampler and learner that stop a run, in float32 and in 16 bits. With the
+same weights they are about 1e-10 and 0.001 apart."""
+
+MOST_EXPECTED_KL = 1.0
+"""The same where a gap is expected. Beyond it the sampler has another model."""
+
+_SPARE_TOKENS = 40
+"""The limit is that of so many more tokens, since one outlier decides the mean of a few."""
 
 _logger = logging.getLogger(__name__)
 
 
-def check_engines(settings: TrainSettings, mismatch_kl: float, is_first: bool) -> None:
-    """Stop a run whose engines should have had the learner's weights, and sampled from others.
+def check_sampler(
+    settings: TrainSettings, gap: float, tokens: float, *, is_exact: bool, is_expected: bool
+) -> None:
+    """Stop a run whose sampler should have had the learner's weights, and sampled from others.
 
     A user's algorithm is not judged: it may train on rows after other prompts on purpose.
 
+    Args:
+        settings: of the run.
+        gap: the mean distance of the two, in nats a token.
+        tokens: how many the mean is over.
+        is_exact: both compute in float32.
+        is_expected: there is a known cause of a small gap, such as one that `correction` is for.
+
     Raises:
-        EngineFailureError: they did.
+        EngineFailureError: rounding cannot explain the gap, and an engine sampled.
+        ModelError: likewise, and pz's own sampler did.
     """
-    is_on_policy = is_first or not settings.max_staleness
-    judged = settings.engines and is_on_policy and settings.algorithm in ALGORITHMS
-    if judged and mismatch_kl > MOST_MISMATCH_KL:
+    limit = MOST_EXACT_KL if is_exact else MOST_MISMATCH_KL
+    # A low temperature enlarges the rounding of logits, and the KL grows with its square.
+    limit *= (1 + _SPARE_TOKENS / max(tokens, 1)) / min(settings.temperature, 1) ** 2
+    limit = max(limit, MOST_EXPECTED_KL * is_expected)
+    if not (gap > limit and settings.algorithm in ALGORITHMS):
+        return
+    distance = (
+        f"log-probs are {gap:.2g} nats a token from the learner's, and at most {limit:.2g} are "
+        "allowed"
+    )
+    otherwise = "" if is_expected else ". If a gap is meant, set `correction`"
+    if settings.engines:
         raise EngineFailureError(
             f"an engine was sent the learner's weights but does not sample with them: its "
-            f"log-probs are {mismatch_kl:.2g} nats a token away. vLLM may have "
-            "skipped some weights, or lost them in its sleep; see the run's logs/engine-0.log. "
-            "Set `colocate_all=false`, or `engines=0`"
+            f"{distance}. vLLM may have skipped some weights, or lost them in its sleep; see the "
+            f"run's logs/engine-0.log. Set `colocate_all=false`, or `engines=0`{otherwise}"
         )
+    raise ModelError(
+        f"the sampler should have the learner's weights but does not sample with them: its "
+        f"{distance}. Set the environment variable {SWITCH}=transformers for the plain kernels, "
+        f"or `precision=float32`{otherwise}"
+    )
 
 
 def is_engine_rounding(

@@ -39,7 +39,7 @@ from pz_agents.algorithms.targets import TaughtRow
 from pz_agents.learner.batching import Indices, Step
 from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.divergence import Divergences
-from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, is_engine_rounding, warn_of_gap
+from pz_agents.learner.engine_gap import ENGINE_GAP, check_sampler, is_engine_rounding, warn_of_gap
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.memory import PassLimits, advice, plan_passes
 from pz_agents.learner.muon import use_muon
@@ -64,6 +64,7 @@ from pz_agents.models.network.architecture import (
     decoder_layers,
     head_is_plain,
     logits_at,
+    position_switch,
     split_at_switch,
     states_at,
 )
@@ -536,7 +537,7 @@ class PolicyUpdater(RowUpdater):
         module: of transformers.
         settings: of the run.
         loss: one micro-batch's share of the loss, from its ``Tokens``; None: the loss, and with it
-            the reference, are those of the settings' algorithm.
+            the reference, are those of the settings' algorithm. Only then is the sampler judged.
         reference: what the KL term is to; ``module`` itself stands for the module without its
             adapter.
         shards: of this process, where it is a learner rank.
@@ -557,6 +558,7 @@ class PolicyUpdater(RowUpdater):
         shards: Shards | None = None,
     ) -> None:
         self._entropy_gradient = self._warned_of_gap = is_imitation = False
+        self._judges_sampler = loss is None and not imitates(settings.algorithm)
         if loss is None:
             options = algorithm_options(settings)
             loss = partial(load_algorithm(settings.algorithm).loss, options=options)
@@ -566,7 +568,6 @@ class PolicyUpdater(RowUpdater):
             has_kl = getattr(options, "beta", 0.0) or settings.kl_reward
             if has_kl and reference is None:
                 reference = reference_of(module, bool(settings.lora_rank), settings, shards)
-        self._is_sampled = not is_imitation
         if settings.trained_layers:
             freeze_below(module, settings.trained_layers)
         # Whatever is random in training mode would part the learner from what sampled.
@@ -588,9 +589,9 @@ class PolicyUpdater(RowUpdater):
         self.place_reference(reference)
         if settings.precision != "float32" and (self._is_wide_on_cpu or settings.choose == "whole"):
             self._arithmetic = self._arithmetic._replace(integers=True)
-        is_exact = self.device.type == "cpu" and not (
-            self.autocast or settings.engines or rounds_to_integers
-        )
+        self._is_float32 = self.device.type == "cpu" and not (self.autocast or rounds_to_integers)
+        self._is_untrained = True
+        is_exact = self._is_float32 and not settings.engines
         # A ratio to an inexact sampler would clip rounding. A ratio to older weights is real.
         self._recomputes_old = settings.correction != "none" or not (
             is_exact or is_imitation or settings.max_staleness
@@ -623,6 +624,7 @@ class PolicyUpdater(RowUpdater):
         minibatches: Sequence[NDArray[np.intp]] = (),
     ) -> StepRows:
         """Return the rows of a step, whose masks now have the imitated tokens too."""
+        self._is_untrained = self.updates == 0
         return super().step_rows(complete_rows(rows), targets, minibatches)
 
     def prepare(self, step: StepRows) -> StepRows:
@@ -716,6 +718,9 @@ class PolicyUpdater(RowUpdater):
         """Return the means of a step's updates; how far the sampler was is the first one's.
 
         A step without rows has no entropy and no distance from the sampler.
+
+        Raises:
+            ModelError, EngineFailureError: the sampler has left the learner.
         """
         metrics = {**super().step_metrics(updates), "cut_rows": len(self.cut_rows)}
         first = updates[0]
@@ -728,14 +733,22 @@ class PolicyUpdater(RowUpdater):
             first["mismatch_ratio"], first["mismatch_square"]
         )
         metrics["mismatch_max_ratio"] = math.exp(min(gap, MAX_LOG_RATIO)) if gap == gap else gap
-        if self._is_sampled:
-            check_engines(self.settings, first["mismatch_kl"], self.updates <= len(updates))
+        if self._judges_sampler and (self._is_untrained or not self.settings.max_staleness):
+            self._check_sampler(first["mismatch_kl"], first.get("tokens", math.inf))
         expected = self._warned_of_gap or self.settings.correction != "none"
         expected |= is_engine_rounding(self.settings, first["mismatch_kl"], self.autocast)
         if gap > ENGINE_GAP[self.autocast] and not expected and gap > rounding_gap(self.module):
             self._warned_of_gap = True
             warn_of_gap(self.settings, gap, self.autocast)
         return metrics
+
+    def _check_sampler(self, gap: float, tokens: float) -> None:
+        settings = self.settings
+        # A cluster's other machines may have GPUs.
+        is_exact = self._is_float32 and not settings.runtime.startswith("ray:")
+        # LongRoPE reads the beginning of a long row with other positions than it was sampled with.
+        is_expected = settings.correction != "none" or position_switch(self.module) is not None
+        check_sampler(settings, gap, tokens, is_exact=is_exact, is_expected=is_expected)
 
     def state(self) -> dict[str, Any]:
         """Return the counters, as plain values."""

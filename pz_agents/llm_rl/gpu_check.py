@@ -21,7 +21,7 @@ from pz_agents.learner.critic import policy_and_critic
 from pz_agents.learner.memory import Machine, Shape, plan_memory, shape_of, size_text
 from pz_agents.learner.policy import PolicyUpdater, log_probs_of, micro_batch
 from pz_agents.llm_rl.modes import train_both
-from pz_agents.models import GenerateRequest, load_model, tiny_folder, vllm
+from pz_agents.models import GenerateRequest, _gpu, load_model, tiny_folder, vllm
 from pz_agents.models._trie_scores import Arithmetic
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.grammar import Grammar, OneOf
@@ -151,16 +151,25 @@ def train_by_trl(folder: Path) -> str:
 
 
 def measure_learner(folder: Path) -> str:
-    """Time updates, put their memory beside the plan's, and check a trie's gradients."""
+    """Time updates, put their memory beside the plan's, and check a trie's gradients.
+
+    A card for which pz has fast kernels must pass their proof.
+    """
     learner = _make_learner(build_model(folder))
+    if _gpu.has_kernels(learner.device) and not learner.is_fast:
+        raise InfraError(
+            "the learner's fast kernels failed their proof, so runs take the plain ones and are "
+            "slower. A warning has named the cause"
+        )
     plan = plan_memory(learner.settings, Machine.here())
     _time_updates(learner, [_ROW_TOKENS])  # makes the optimizer's state
     repeated = _time_updates(learner, [_ROW_TOKENS] * _TIMED_UPDATES)
     varied = _time_updates(learner, [_ROW_TOKENS - 7 * n for n in range(1, _TIMED_UPDATES + 1)])
-    flops = 8 * plan.shape.parameters * repeated  # with recomputation
+    flops = (8 if learner.recomputes else 6) * plan.shape.parameters * repeated
+    kernels = "fast" if learner.is_fast else "plain"
     text = (
         f"{plan.shape.parameters:,} parameters learn from {repeated:,.0f} tokens a second at one "
-        f"length, and {varied:,.0f} at new lengths"
+        f"length, and {varied:,.0f} at new lengths, on the {kernels} kernels"
     )
     if plan.gpus:
         text += (
@@ -251,7 +260,9 @@ def _make_row(ids: Ids, first: int, masks: Sequence[bytes] = ()) -> TrainRow:
 
 def _log_probs(learner: PolicyUpdater, rows: Sequence[TrainRow], trie: bool = False) -> Any:
     batch = micro_batch(rows, np.arange(len(rows)), [0] * len(rows), learner.device)
-    return log_probs_of(learner.module, batch, 1.0, Arithmetic(learner.autocast), packed=trie)[0]
+    if trie:  # as the learner reads them
+        return learner.measure_log_probs(batch)
+    return log_probs_of(learner.module, batch, 1.0, Arithmetic(learner.autocast))[0]
 
 
 def _draw_ids(learner: PolicyUpdater, length: int) -> Any:

@@ -11,6 +11,7 @@ the vocabulary head runs once for each node that predicts something. There are t
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -162,6 +163,17 @@ def read_trie(
         read, head = partial(logits_at, network, autocast=arithmetic.autocast), torch.nn.Identity()
     states = read_nodes(network, read, trie, wanted, arithmetic)
     return states, partial(_apply_head, head, arithmetic)
+
+
+def read_body(body: Any, trie: Trie, wanted: Integers, arithmetic: Arithmetic) -> Tensor:
+    """Return the last hidden states [M, H] of the nodes ``wanted``, of a network without a head."""
+    if not _cpu.compiles(body):
+        return read_nodes(body, partial(states_at, body), trie, wanted, arithmetic)
+    from pz_agents.models._cpu.learning import CompiledPass
+
+    network = SimpleNamespace(model=body, config=body.config, lm_head=None)
+    with arithmetic.products(body.device):
+        return CompiledPass(network, integers=arithmetic.integers).states(trie, wanted)
 
 
 def read_nodes(

@@ -6,7 +6,7 @@ Instead, the learner and each engine score the end of one recent decision.
 
 import numpy as np
 
-from pz_agents.learner.engine_gap import check_engines
+from pz_agents.learner.engine_gap import check_sampler
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.language import LanguageLearner
@@ -42,5 +42,6 @@ class EngineProbe:
         asked = [(row.ids[: row.prompt_length], [row.ids[row.mask]]) for row in self._rows]
         pairs = zip(score_batch(engines, asked), self._expected, strict=True)
         gap = max(float(np.abs(scored - expected).mean()) for (scored,), expected in pairs)
-        check_engines(self._settings, gap, is_first=True)
+        # An absolute gap is far above a KL, so it has the wide limit.
+        check_sampler(self._settings, gap, _SCORED_TOKENS, is_exact=False, is_expected=True)
         return gap

@@ -119,9 +119,8 @@ def tiny_updaters(architecture="qwen2", config=None, device="cpu", **changes):
     return [policy, critic]
 
 
-def update_gradient(updater, prompt) -> torch.Tensor:
-    """Return the gradient of one update on two groups with prompts of this length."""
-    rows = prompted_rows(prompt=prompt)
+def update_gradient(updater, rows) -> torch.Tensor:
+    """Return the gradient of one update on ``rows``; a critic learns their advantages."""
     targets = dict.fromkeys(("values", "returns"), tuple(row.advantages for row in rows))
     updater.module.zero_grad(set_to_none=True)
     updater.accumulate(updater.step_rows(rows, targets))

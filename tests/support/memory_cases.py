@@ -168,11 +168,12 @@ def make_updaters(settings: TrainSettings, shards: Shards | None, device: str = 
 
 def update(updaters: list[Any], tokens: int, rows: int) -> None:
     """Take one update of each network, on rows whose tokens were all sampled but the first."""
-    ids, ones = np.arange(tokens, dtype=np.int32) % 64, np.ones(tokens, np.float32)
-    row = TrainRow(ids, np.arange(tokens) > 0, -ones, ids, ids, ones, "", "")
+    ones, mask = np.ones(tokens, np.float32), np.arange(tokens) > 0
+    texts = ((first + np.arange(tokens, dtype=np.int32)) % 64 for first in range(rows))
+    unshared = [TrainRow(ids, mask, -ones, ids, ids, ones, "", "") for ids in texts]
     for updater in updaters:
         targets = {"values": [ones] * rows, "returns": [ones] * rows}
-        updater.take(updater.step_rows([row] * rows, targets))
+        updater.take(updater.step_rows(unshared, targets))
         assert not updater.skipped
 
 

@@ -25,10 +25,8 @@ from torch.distributed.checkpoint.state_dict_saver import save
 from torch.distributed.fsdp import FSDPModule
 from torch.nn.parallel import DistributedDataParallel
 
-from pz_agents.algorithms import ALGORITHMS
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.algorithms.targets import TaughtRow
-from pz_agents.errors import ModelError
 from pz_agents.learner.batching import Indices
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.policy import MicroBatch, PolicyUpdater, at_mask
@@ -36,23 +34,18 @@ from pz_agents.learner.sharding import Shards
 from pz_agents.learner.shared_prefixes import trie_batches
 from pz_agents.learner.state import trained_weights
 from pz_agents.learner.uniform_kl import UniformDivergences
-from pz_agents.models._cpu import rounding_gap
 from pz_agents.models._trie_scores import Arithmetic
 from pz_agents.models.network.architecture import split_at_switch
 from pz_agents.models.network.trie_layers import TrieLayers, reads_tries
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 
-MOST_EXACT_KL, MOST_ROUNDED_KL = 1e-4, 0.05
-"""Nats a token between sampler and learner, in float32 and in 16 bits. With the same weights they
-are about 1e-10 and 0.001 apart."""
-
 CPU_STATES = 2**23
 """Most tokens x width x layers of a trie on a CPU: 0.6 GB of activations. Tuned on SmolLM2-135M."""
 
 
 class RunUpdater(PolicyUpdater):
-    """The updater as the run sees it: it writes checkpoints, and judges the sampler.
+    """The updater as the run sees it: it writes checkpoints.
 
     With learner ranks it passes all work to their ``team``. Else a ``TrlUpdater`` does it.
     """
@@ -67,30 +60,6 @@ class RunUpdater(PolicyUpdater):
         """Keep TRL's own."""
         self.is_fast = False
         self._arithmetic = Arithmetic(self.autocast, sharded=self.shards is not None)
-
-    def step_metrics(self, updates: Sequence[Mapping[str, float]]) -> dict[str, float]:
-        """Return the means of a step's updates.
-
-        Raises:
-            ModelError: the sampler's log-probs have left the learner's.
-        """
-        settings, gap = self.settings, updates[0].get("mismatch_kl", 0.0)
-        is_rounded = self.device.type != "cpu" or self.autocast or rounding_gap(self.module)
-        limit = MOST_ROUNDED_KL if is_rounded else MOST_EXACT_KL
-        # A user's algorithm may train after other prompts on purpose.
-        is_judged = settings.engines or settings.algorithm in ALGORITHMS
-        if is_judged and self._is_sampled and settings.correction == "none" and gap > limit:
-            cause = (
-                "TRL's weight sync has not reached the whole engine: set `engines=0` and "
-                "`colocate_all=false`"
-                if settings.engines
-                else "The model answers differently from its cache: set `precision=float32`"
-            )
-            raise ModelError(
-                f"the sampler's log-probs are {gap:.2g} nats a token from the learner's, and "
-                f"rounding gives less than {limit:g}. {cause}. If a gap is meant, set `correction`"
-            )
-        return super().step_metrics(updates)
 
     def checkpoint(self, folder: Path) -> dict[str, Any]:
         """Write weights and optimizer to ``folder/shards``, and return the counters."""

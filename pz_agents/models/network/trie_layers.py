@@ -37,6 +37,12 @@ from pz_agents.models.network.tries import Trie, merge_rows
 _QUERIES = {"cpu": 256, "cuda": 1024}
 """Nodes that attend together."""
 
+_LEAST_QUERIES = 64
+"""Those in a trie of short texts on a CPU, where most of a larger block would be masked."""
+
+_SHORT_DEPTH = 1024
+"""Mean depth up to which a trie's texts are short: a CPU then keeps the keys of every block."""
+
 _STRIDE = 32
 """Positions that a recurrent layer reads in one call."""
 
@@ -67,6 +73,7 @@ class TrieLayers:
         windows: the sliding windows that attention layers have asked for.
         kernels: the module ``_gpu.trie_kernels`` if ``fast``, else None.
         compiled: the decoder layers that are compiled.
+        is_short: a CPU attends by ``attend_short``.
     """
 
     def __init__(
@@ -90,6 +97,12 @@ class TrieLayers:
         self.inputs = {"input_ids": ids[None], "position_ids": self._positions[None]}
         self.windows: set[int] = set()
         self._block_masks: dict[int | None, Any] = {}
+        self._biases: dict[int | None, list[Tensor]] = {}
+        self._size = _QUERIES["cpu" if device.type == "cpu" else "cuda"]
+        depth = int(trie.positions.mean())
+        self.is_short = device.type == "cpu" and depth <= _SHORT_DEPTH
+        if self.is_short:
+            self._size = min(self._size, _LEAST_QUERIES * (1 + depth // (4 * _LEAST_QUERIES)))
 
     @contextmanager
     def replace(self) -> Iterator[None]:
@@ -121,7 +134,7 @@ class TrieLayers:
     @cached_property
     def blocks(self) -> list[_Block]:
         """The nodes in the groups in which they attend."""
-        count, size = len(self._ends), _QUERIES["cpu" if self._device.type == "cpu" else "cuda"]
+        count, size = len(self._ends), self._size
         blocks = []
         for first in range(0, count, size):
             nodes = np.arange(first, min(first + size, count))
@@ -136,6 +149,20 @@ class TrieLayers:
         if window:
             seen &= self._positions[nodes] - self._positions[block.keys] < window
         return seen
+
+    def attend_short(
+        self, window: int | None, scale: float, queries: Tensor, keys: Tensor, values: Tensor
+    ) -> Tensor:
+        """Return what ``_BlockAttention`` does, but keep all blocks' inputs for the gradient."""
+        blocks = self.blocks
+        if window not in self._biases:
+            masks = (self.visible(block, window) for block in blocks)
+            self._biases[window] = [torch.where(seen, 0, -torch.inf).to(keys) for seen in masks]
+        nodes, sizes = torch.cat([block.keys for block in blocks]), [len(b.keys) for b in blocks]
+        pairs = (part.index_select(2, nodes).split_with_sizes(sizes, 2) for part in (keys, values))
+        attend = partial(scaled_dot_product_attention, scale=scale, enable_gqa=True)
+        parts = torch.split(queries, self._size, 2)
+        return torch.cat([*map(attend, parts, *pairs, self._biases[window])], 2)
 
     @cached_property
     def _paths(self) -> tuple[Tensor, list[Tensor], Tensor]:
@@ -338,7 +365,10 @@ def _attend(
             mask = layers.block_mask(sliding_window)
             return layers.kernels.attend(queries, keys, values, mask, scale, softcap, dtype), None
         inputs = [part.to(dtype) for part in (queries, keys, values, s_aux) if part is not None]
-        mixed = _BlockAttention.apply(attend, layers.blocks, *inputs)
+        if layers.is_short and not softcap and s_aux is None:
+            mixed = layers.attend_short(sliding_window, scale, *inputs)
+        else:
+            mixed = _BlockAttention.apply(attend, layers.blocks, *inputs)
     return mixed.transpose(1, 2).contiguous(), None
 
 

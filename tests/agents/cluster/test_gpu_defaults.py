@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 from dataclasses import replace
 from types import SimpleNamespace
@@ -94,17 +95,40 @@ def test_an_engine_that_samples_from_another_model_stops_the_run(micro, correcti
 
 
 @pytest.mark.parametrize(
+    ("changes", "gap", "tokens", "stops"),
+    [
+        ({}, 1e-3, 5000, True),
+        ({"precision": "bfloat16"}, 0.02, 5000, False),
+        ({"precision": "bfloat16"}, 0.1, 5000, True),
+        ({"precision": "bfloat16"}, 0.1, 10, False),
+        ({"precision": "bfloat16", "temperature": 0.3}, 0.1, 5000, False),
+        ({"correction": "token_truncate"}, 0.5, 5000, False),
+        ({"correction": "token_truncate"}, 1.5, 5000, True),
+    ],
+)
+def test_own_sampler_stops_the_run_at_a_gap_beyond_rounding(
+    micro, monkeypatch, changes, gap, tokens, stops
+):
+    monkeypatch.setattr("pz_agents.learner.devices.bfloat16_is_quick", lambda: True)
+    updater = PolicyUpdater(load_model(str(micro)).network, settings(model=str(micro), **changes))
+    metrics = {"engine_gap": 2.0, "mismatch_ratio": 1.0, "mismatch_square": 1.0, "tokens": tokens}
+    with pytest.raises(ModelError, match="PZ_SAMPLER") if stops else contextlib.nullcontext():
+        updater.step_metrics([{**metrics, "mismatch_kl": gap}])
+
+
+@pytest.mark.parametrize(
     ("changes", "cause"),
     [({"precision": "bfloat16"}, "rounding to bfloat16"), ({"engines": 1}, "An engine sampled")],
 )
 def test_the_warning_of_a_gap_names_its_cause(micro, monkeypatch, caplog, changes, cause):
     monkeypatch.setattr("pz_agents.learner.devices.bfloat16_is_quick", lambda: True)
+    monkeypatch.setattr("pz_agents.learner.policy.check_sampler", lambda *_, **__: None)
     gspo_step(micro, -1.1, **changes)
     assert cause in caplog.text
     assert "another model" not in caplog.text
 
 
-@pytest.mark.parametrize(("mean", "warns"), [(0.002, False), (0.1, True)])
+@pytest.mark.parametrize(("mean", "warns"), [(0.002, False), (0.03, True)])
 def test_one_token_of_a_rounding_engine_is_no_warning(micro, monkeypatch, caplog, mean, warns):
     monkeypatch.setattr("pz_agents.learner.devices.bfloat16_is_quick", lambda: True)
     chosen = settings(model=str(micro), engines=1, precision="bfloat16")
@@ -188,6 +212,7 @@ def test_choosing_token_by_token_is_refused_before_vllm_starts(with_vllm):
 
 def test_the_plan_counts_whole_commands_and_frozen_layers():
     def plan(**given):
+        given |= {"gradient_checkpointing": True}
         chosen = settings(preset="qwen2.5-1.5b", max_turns=25, engines=1, **given)
         return plan_memory(chosen, Machine.parse("2x80"))
 
@@ -250,9 +275,10 @@ def test_a_node_that_is_split_takes_overlap_and_other_numbers(given, expected):
         assert (chosen.colocate_all, chosen.engine_share) == (False, 0.85)
 
 
-def test_the_plan_counts_the_attention_matrix_of_float32():
+def test_the_plan_counts_the_attention_matrix_of_padded_float32_rows():
     def activations(tokens, precision):
         given = {"precision": precision, "max_turns": 1, "max_tokens_per_microbatch": tokens}
+        given |= {"backend": "trl", "gradient_checkpointing": True}
         chosen = settings(preset="qwen2.5-1.5b", **given)
         return plan_memory(chosen, Machine.parse("1x800")).learner["activations"]
 

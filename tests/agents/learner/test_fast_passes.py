@@ -9,7 +9,7 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
-from learner_cases import tiny_updaters, update_gradient
+from learner_cases import prompted_rows, tiny_updaters, update_gradient
 from torch.nn.attention import flex_attention
 
 from pz_agents.algorithms.losses import token_log_probs
@@ -88,9 +88,10 @@ def test_fast_passes_give_the_plain_gradient_and_are_compiled_once(changes, grap
     pairs = list(zip(fast, tiny_updaters(**changes), strict=True))
     counts = [len(graphs)]
     for prompt in (10, 150, 290):
+        rows = prompted_rows(prompt=prompt)
         for updater, plain in pairs:
             assert (updater.is_fast, plain.is_fast) == (True, False)
-            found, expected = update_gradient(updater, prompt), update_gradient(plain, prompt)
+            found, expected = update_gradient(updater, rows), update_gradient(plain, rows)
             assert (found - expected).norm() <= 1e-5 * expected.norm()
         counts.append(len(graphs))
     assert counts[0] > 0
@@ -118,4 +119,4 @@ def test_kernels_that_fail_their_proof_are_not_used(mistake, cause, graphs, monk
         (updater,) = tiny_updaters()
     assert not updater.is_fast
     assert cause in caplog.text
-    assert update_gradient(updater, 10).norm() > 0
+    assert update_gradient(updater, prompted_rows()).norm() > 0

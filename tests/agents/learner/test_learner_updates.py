@@ -124,12 +124,21 @@ def test_loss_and_gradient_do_not_depend_on_micro_batches_or_the_order_of_rows(a
         figures.append(one.clip_and_set_lr())
         module.zero_grad()
     assert [f["micro_batches"] for f in figures][:2] == [1, 24]
-    assert figures[0]["padding"] > figures[3]["padding"] > figures[1]["padding"] == 0
+    assert {figure["padding"] for figure in figures} == {0}
     for value, gradient, figure in zip(values[1:], found[1:], figures[1:], strict=True):
         torch.testing.assert_close(value, values[0], atol=1e-6, rtol=0)
         torch.testing.assert_close(gradient, found[0], atol=1e-6, rtol=1e-4)
         for name in ("ratio", "approx_kl", "clip_low", "entropy", "mismatch_kl", "engine_gap"):
             assert figure[name] == pytest.approx(figures[0][name], abs=1e-5)
+
+
+def test_network_that_reads_no_tries_is_padded(monkeypatch):
+    rows, paddings = random_rows(lengths=np.random.default_rng(1).integers(4, 60, size=24)), []
+    monkeypatch.setattr("pz_agents.learner.policy.reads_tries", lambda network: False)
+    for budget in (0, 400, 1):
+        one = updater(network(), max_tokens_per_microbatch=budget)
+        paddings.append(one.take_one(one.step_rows(rows))["padding"])
+    assert paddings[0] > paddings[1] > paddings[2] == 0
 
 
 def test_the_same_rows_give_the_same_bits_twice():
@@ -249,7 +258,7 @@ class Memory:
 def test_out_of_memory_halves_the_micro_batches_and_changes_no_bit_of_the_result(backward):
     rows = random_rows(lengths=(10,) * 8)
     found = []
-    for budget, limit in ((80, 25), (20, None)):
+    for budget, limit in ((80, 25), (19, None)):
         module = network()
         if limit:
             # The second micro-batch is the one that fails: the first has left its gradients.
@@ -259,10 +268,21 @@ def test_out_of_memory_halves_the_micro_batches_and_changes_no_bit_of_the_result
         metrics = one.clip_and_set_lr()
         found.append((value, gradients(module), metrics["micro_batches"], metrics["loss"]))
         assert one.out_of_memory == (2 if limit else 0)
-        assert one.budget == 20
+        assert one.budget == 19  # the rows share a few tokens
     assert torch.equal(found[0][0], found[1][0])
     assert torch.equal(found[0][1], found[1][1])
     assert found[0][2:] == found[1][2:]
+
+
+def test_out_of_memory_on_a_gpu_switches_recomputation_on_first():
+    one = updater(network(), max_tokens_per_microbatch=80)
+    step = one.step_rows(random_rows(lengths=(10,) * 8))
+    one.device, states = torch.device("cuda"), []
+    for _ in range(2):
+        states.append((one.recomputes, one.budget))
+        one._make_room(step)
+    assert states == [(False, 80), (True, 80)]
+    assert one.budget <= 40
 
 
 def test_gradients_of_micro_batches_before_the_one_that_failed_are_dropped():

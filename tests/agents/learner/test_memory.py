@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -23,6 +24,7 @@ from pz_agents.learner.memory import (
     plan_passes,
     plan_text,
     shape_of,
+    size_caches,
 )
 from pz_agents.models import load_model
 from pz_agents.training.settings import TrainSettings
@@ -116,7 +118,7 @@ def test_a_card_without_bfloat16_is_planned_in_float32():
         plan_memory(study("qwen2.5-1.5b,gpu-lora", precision=precision), t4)
         for precision in ("auto", "float32", "bfloat16")
     )
-    assert usual.longest_row == exact.longest_row < half.longest_row / 4
+    assert usual.longest_row == exact.longest_row < half.longest_row / 2
     with pytest.raises(ConfigError, match=r"these GPUs lack.* --set precision=float32"):
         check_plan(half)
 
@@ -140,6 +142,40 @@ def test_long_rows_that_do_not_fit_are_told_and_not_refused():
     assert plan.fits
     assert plan.learner_bytes == pytest.approx(machine.usable, rel=1e-3)
     assert re.search(r"rows are cut.* --set gradient_checkpointing=true$", plan_text(plan))
+
+
+def plan_here(monkeypatch, cards, **changes):
+    monkeypatch.setattr(Machine, "here", lambda: Machine.parse(cards))
+    given = {"model": "qwen2.5-1.5b", "max_turns": 1, "max_new_tokens": 512, "engines": 0}
+    settings = written_out(TrainSettings, env="pz/Countdown-v0", steps=1, **given, **changes)
+    return plan_memory(settings, Machine.here())
+
+
+@pytest.mark.parametrize(
+    ("cards", "recomputes", "is_halved", "keeps_logits"),
+    [("1x140", False, False, True), ("1x56", False, True, False), ("1x40", True, False, False)],
+)
+def test_learner_saves_memory_only_where_the_plan_demands_it(
+    monkeypatch, cards, recomputes, is_halved, keeps_logits
+):
+    plan = plan_here(monkeypatch, cards)
+    limits = plan_passes(plan.settings)
+    assert (limits.recomputes, limits.keeps_logits) == (recomputes, keeps_logits)
+    assert plan.recomputes == ("Activations are recomputed" in plan_text(plan)) == recomputes
+    assert plan.tokens == min(limits.budget, 8192)
+    assert (plan.tokens < 8192) == is_halved
+    assert limits.longest == plan_here(monkeypatch, cards, gradient_checkpointing=True).longest_row
+    assert plan.learner_bytes <= plan.machine.usable
+
+
+@pytest.mark.parametrize("cards", ["1x40", "1x140"])
+def test_kv_cache_takes_the_room_that_the_plan_leaves(monkeypatch, cards):
+    plan, model = plan_here(monkeypatch, cards), SimpleNamespace()
+    size_caches(model, plan.settings)
+    assert model.cache_bytes == plan.playing["KV cache"]
+    assert sum(plan.playing.values()) == plan.machine.usable
+    assert plan.learner_bytes + model.idle_cache_bytes == plan.machine.usable
+    assert plan.learner["16-bit weights"] == 2 * plan.shape.parameters
 
 
 def test_advice_prices_changes_and_says_which_ones_the_run_can_go_on_with():

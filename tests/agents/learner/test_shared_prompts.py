@@ -1,30 +1,23 @@
 """A long shared prompt is read once, by the policy and by the critic."""
 
-from types import SimpleNamespace
+from dataclasses import replace
 
 import numpy as np
 import pytest
 import torch
-from learner_cases import prompted_rows
-from transformers import AutoConfig, AutoModelForCausalLM
+from learner_cases import own_log_probs, prompted_rows, settings, tiny_updaters, update_gradient
 
-from pz_agents.learner.critic import policy_and_critic
+from pz_agents.algorithms import ALGORITHMS
+from pz_agents.algorithms.targets import TokenTarget, add_targets
 from pz_agents.learner.shared_prefixes import trie_shares, trie_size
-from pz_agents.training.settings import TrainSettings
+from pz_agents.models._cpu import LEAST_WIDTH
+from pz_agents.models.network import trie_layers
+from pz_agents.training.settings import algorithm_options
 
 
-def updaters_of(architecture="qwen2", critic_updates=1, **changes):
-    sizes = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 2, "vocab_size": 320}
-    heads = {"num_attention_heads": 2, "num_key_value_heads": 1}
-    torch.manual_seed(0)
-    network = AutoModelForCausalLM.from_config(AutoConfig.for_model(architecture, **sizes, **heads))
-    changes |= {"options": {"critic_update_steps": critic_updates, "beta": 0.1}, "steps": 1}
-    settings = TrainSettings(
-        env="pz/Countdown-v0", algorithm="ppo", gradient_checkpointing=True, **changes
-    )
-    policy, critic = policy_and_critic(settings, SimpleNamespace(network=network, origin=None))
-    torch.nn.init.normal_(critic.module.score.weight)
-    return policy, critic
+def updaters_of(critic_updates=1, **changes):
+    options = {"critic_update_steps": critic_updates, "beta": 0.1}
+    return tiny_updaters(algorithm="ppo", options=options, gradient_checkpointing=True, **changes)
 
 
 def update(updater, rows):
@@ -33,11 +26,43 @@ def update(updater, rows):
     updater.module.get_input_embeddings().register_forward_pre_hook(
         lambda _, inputs: read.append(inputs[0].numel() * torch.is_grad_enabled())
     )
-    targets = dict.fromkeys(("values", "returns"), tuple(row.advantages for row in rows))
-    updater.accumulate(updater.step_rows(rows, targets))
-    return [weight.grad for weight in updater.module.parameters() if weight.requires_grad], sum(
-        read
-    )
+    return update_gradient(updater, rows), sum(read)
+
+
+def teach(row):
+    """Return ``row`` with a teacher's distribution at its last token."""
+    ids, log_probs = np.array([[7, 9]]), np.log([[0.5, 0.3]], dtype=np.float32)
+    target = TokenTarget(ids, log_probs, np.log([0.2], dtype=np.float32))
+    return add_targets(row, ((len(row.ids) - 1, target),), False)
+
+
+@pytest.mark.parametrize("attention", ["short", "blocks", "compiled"])
+@pytest.mark.parametrize("algorithm", ALGORITHMS)
+def test_packed_gradient_equals_that_of_padded_rows(algorithm, attention, monkeypatch):
+    if attention == "blocks":
+        monkeypatch.setattr(trie_layers, "_SHORT_DEPTH", 0)
+    wanted = {"beta": 0.1, "entropy_coef": 0.1, "critic_update_steps": 1}
+    fields = type(algorithm_options(settings(algorithm=algorithm))).model_fields
+    given = {
+        "algorithm": algorithm,
+        "options": {name: value for name, value in wanted.items() if name in fields},
+        "config": {"hidden_size": LEAST_WIDTH} if attention == "compiled" else {},
+        "precision": "float32",
+        "max_tokens_per_microbatch": 200,
+    }
+    pairs = list(zip(tiny_updaters(**given), tiny_updaters(**given), strict=True))
+    rows = own_log_probs(pairs[0][0].module, prompted_rows(groups=3, replies=3, prompt=70))
+    rows[0] = replace(rows[0], imitated=np.arange(len(rows[0].ids)) == 40)
+    if algorithm == "distill":
+        rows = [*map(teach, rows)]
+    for packed, padded in pairs:
+        padded._networks = ()
+        if packed.name == "policy":  # it has left its reference, and the weights that sampled
+            packed.module.model.norm.weight.data *= 1.1
+            padded.module.model.norm.weight.data *= 1.1
+        found, expected = (update_gradient(updater, rows) for updater in (packed, padded))
+        assert expected.norm() > 1e-3
+        assert (found - expected).norm() <= 1e-5 * expected.norm()
 
 
 @pytest.mark.parametrize(
@@ -50,7 +75,7 @@ def test_policy_and_critic_get_the_same_gradient_from_a_quarter_of_the_tokens(ch
     for shared, padded in zip(updaters_of(**changes), updaters_of(**changes), strict=True):
         padded._networks = ()
         (found, few), (expected, many) = update(shared, rows), update(padded, rows)
-        assert any(gradient.abs().max() > 1e-3 for gradient in expected)
+        assert expected.abs().max() > 1e-3
         torch.testing.assert_close(found, expected, atol=1e-5, rtol=1e-3)
         assert 4 * few < many
 

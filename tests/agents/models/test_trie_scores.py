@@ -147,7 +147,8 @@ def test_the_head_runs_once_for_each_distinct_node():
     assert rows == [1 + 4 + 1]
 
 
-def test_what_is_kept_for_the_gradient_grows_linearly_with_the_turns():
+def test_what_is_kept_for_the_gradient_grows_linearly_with_the_turns(monkeypatch):
+    monkeypatch.setattr(trie_layers, "_SHORT_DEPTH", 0)  # short texts keep a few copies of keys
     network = with_adapter(small("llama"))
 
     def kept_bytes(turns):
