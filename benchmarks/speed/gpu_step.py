@@ -14,7 +14,7 @@ Contenders. All train every weight, with one update a step and a KL to the initi
   trl-vllm       vLLM in TRL's process, and float32 weights with bfloat16 products
   trl-vllm-bf16  the same with bfloat16 weights, which lose small updates
   trl            transformers' `generate`
-  trl-compiled   the same, compiled with a static cache. It runs only if it is named
+  trl-compiled   the same, compiled, with a static cache and bfloat16 weights; only if it is named
 
 TRL repeats the tasks and the reply lengths of the first pz that ran. The reward is a hash of the
 reply. Each contender has the card alone, in a fresh process; the next one imports meanwhile.

@@ -129,7 +129,8 @@ class Timer(TrainerCallback):
             sampler["vllm_gpu_memory_utilization"] = job.trl_engine_memory
         elif job.contender == "trl-compiled":
             sampler = {"cache_implementation": "static"}
-        dtype = "bfloat16" if job.contender.endswith("bf16") else "float32"
+        # A static cache refuses the bfloat16 values of float32 weights under autocast.
+        dtype = "bfloat16" if job.contender in ("trl-vllm-bf16", "trl-compiled") else "float32"
         config = GRPOConfig(
             str(job.folder),
             beta=BETA,
