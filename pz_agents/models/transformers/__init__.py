@@ -41,7 +41,6 @@ from pz_agents.models.protocol import (
     check_request,
 )
 from pz_agents.models.sampler.replies import Reply
-from pz_agents.models.sampler.runner import Runner
 from pz_agents.models.sampler.scheduler import Sampler
 from pz_agents.models.sampler.torch_runner import TorchRunner
 from pz_agents.models.sampler.twin import is_pageable
@@ -55,7 +54,7 @@ from pz_agents.models.weights.adapters import (
 from pz_agents.models.weights.loading import read_tokenizer
 from pz_agents.models.weights.mapped import MappedNetwork, map_network
 from pz_agents.models.weights.reading import TAKES, read_network
-from pz_agents.models.weights.stamps import stamp_structure, stamp_weights
+from pz_agents.models.weights.stamps import stamp_network
 from pz_agents.types import Ids, LogProbs
 from pz_envs.files import check_output
 
@@ -119,7 +118,7 @@ class TransformersModel(ConstrainingModel):
 
     can_choose = True
     cache_bytes = idle_cache_bytes = 0
-    _sampler: Sampler | None = None
+    _sampler: Sampler | PaddedSampler | None = None
     _structure: object = None
     _weights: object = None
     _mapped: MappedNetwork | None = None
@@ -288,7 +287,7 @@ class TransformersModel(ConstrainingModel):
     def clear_caches(self) -> None:
         """Forget what was read, so that later answers are rounded as those of a fresh model."""
         self._weights = None
-        if self._sampler is not None and self._device.type != "cpu":
+        if isinstance(self._sampler, Sampler) and self._device.type != "cpu":
             self._sampler.clear(self.idle_cache_bytes)  # its graphs took long to make
         else:
             self._sampler = None
@@ -301,45 +300,43 @@ class TransformersModel(ConstrainingModel):
     def _find_sampler(self) -> Sampler | PaddedSampler:
         """Return the sampler for the network as it is now, with its present weights."""
         with _CHOOSING:
-            return self._renew_sampler()
+            network = self._player
+            structure, weights = stamp_network(network)
+            structure += [self._may_compile, self.autocast, self.cache_bytes]
+            weights.append(self.version)
+            if structure != self._structure:
+                self._sampler = None
+            elif weights != self._weights:
+                self._follow_weights()
+            if self._sampler is None:
+                self._sampler = self._make_sampler(network)
+            self._structure, self._weights = structure, weights
+            return self._sampler
 
-    def _renew_sampler(self) -> Sampler | PaddedSampler:
-        network, products = self._player, self._half_products if self.is_mapped else None
-        may_compile = self._may_compile and products is None
-        is_compiled = may_compile and _cpu.is_supported(network, any_type=self.is_mapped)
-        if not (is_compiled or is_pageable(network)):
+    def _follow_weights(self) -> None:
+        """Forget what older weights have read. A runner on a card keeps its kernels and graphs."""
+        if isinstance(self._sampler, Sampler) and isinstance(self._sampler.runner, TorchRunner):
+            self._sampler.clear()
+            self._sampler.runner.twin.refresh()
+        else:
             self._sampler = None
-            return PaddedSampler(network, self.end_of_turn_id, self.autocast, products)
-        weights = stamp_weights(network, self.version)
-        structure = stamp_structure(network), is_compiled, self.autocast, self.cache_bytes
-        if self._sampler is not None and structure == self._structure:
-            runner = self._sampler.runner
-            if weights != self._weights and isinstance(runner, TorchRunner):
-                runner.twin.refresh()
-                self._sampler.clear()
-                self._weights = weights
-            if weights == self._weights:
-                return self._sampler
-            del runner
-        self._sampler = None  # frees the old copy of the weights before the new one is made
-        cache_bytes = self.cache_bytes or _choose_cache_bytes(network.device)
-        self._sampler = Sampler(self._make_runner(network, is_compiled, products), cache_bytes)
-        self._structure, self._weights = structure, weights
-        return self._sampler
 
-    def _make_runner(
-        self, network: Any, is_compiled: bool, products: HalfProducts | None
-    ) -> Runner:
-        if is_compiled:
+    def _make_sampler(self, network: Any) -> Sampler | PaddedSampler:
+        products = self._half_products if self.is_mapped else None
+        may_compile = self._may_compile and products is None
+        if may_compile and _cpu.is_supported(network, any_type=self.is_mapped):
             from pz_agents.models._cpu.runner import CompiledRunner
 
-            return CompiledRunner(network, self._mapped.release if self._mapped else lambda: None)
+            release = self._mapped.release if self._mapped else lambda: None
+            return Sampler(CompiledRunner(network, release), self.cache_bytes or PREFIX_BYTES)
+        if not is_pageable(network):
+            return PaddedSampler(network, self.end_of_turn_id, self.autocast, products)
         runner = TorchRunner(network, self.autocast, products)
         if _gpu.has_kernels(network.device):
             from pz_agents.models._gpu.sampling import speed_up
 
             speed_up(runner, network)
-        return runner
+        return Sampler(runner, self.cache_bytes or _choose_cache_bytes(network.device))
 
     def _open_reply(self, request: GenerateRequest) -> Reply:
         constraint: Constraint | None = None
