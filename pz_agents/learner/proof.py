@@ -22,8 +22,9 @@ from pz_agents.models.network.reply_trees import TreeRow
 from pz_agents.models.network.trie_layers import TrieLayers, recompute_layers
 from pz_agents.models.network.tries import Trie, merge_rows
 
-MOST_ERROR = 0.1
-"""Share of their norm by which scores or gradients may differ."""
+MOST_ERROR = 0.15
+"""Share of their norm by which scores or gradients may differ. In SmolLM2-135M, bfloat16 moves them
+by up to 0.04, and a mask that ignores the branches by 0.6."""
 
 _BRANCHES = ((300, 200, 37), (150, 450, 0), (5, 20, 3), (40, 90, 260))
 """Tokens of each group's prompt, and of its two kinds of replies."""

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from contextvars import ContextVar
 from functools import cache, cached_property, partial
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import numpy as np
 import torch
@@ -48,7 +48,10 @@ _STRIDE = 32
 
 _active: ContextVar[TrieLayers | None] = ContextVar("trie_layers", default=None)
 
-_parts: WeakKeyDictionary[Any, tuple[list[Any], list[Any], list[Any]]] = WeakKeyDictionary()
+_Parts = tuple[list[Any], WeakSet[Any], WeakSet[Any]]
+
+_parts: WeakKeyDictionary[Any, _Parts] = WeakKeyDictionary()
+"""What ``_find_parts`` has found. The sets are weak: a sharded layer refers to its network."""
 
 
 class _Block(NamedTuple):
@@ -91,7 +94,7 @@ class TrieLayers:
             self.kernels, trie = trie_kernels, trie.pad(trie_kernels.count_padding(len(trie.ids)))
         self._trie, self._device = trie, device
         self._configs, self._mixers, dense_layers = _find_parts(network)
-        self.compiled = dense_layers if fast and compiles else []
+        self.compiled = dense_layers if fast and compiles else ()
         arrays = torch.from_numpy(np.stack([trie.ids, trie.positions, trie.ends]))
         ids, self._positions, self._ends = arrays.to(device, non_blocking=True)
         self.inputs = {"input_ids": ids[None], "position_ids": self._positions[None]}
@@ -236,7 +239,7 @@ class _States:
         return state
 
 
-def _find_parts(network: Any) -> tuple[list[Any], list[Any], list[Any]]:
+def _find_parts(network: Any) -> _Parts:
     """Return the configs that name an attention, the mixers, and the layers that can be compiled.
 
     Experts and mixers have shapes that depend on the tokens, and weights of three dimensions.
@@ -248,7 +251,7 @@ def _find_parts(network: Any) -> tuple[list[Any], list[Any], list[Any]]:
         layers = decoder_layers(network)
         mixers = [part for layer in layers for part in layer.modules() if is_mixer(part)]
         dense = [layer for layer in layers if all(w.ndim < 3 for w in layer.parameters())]
-        _parts[network] = list(configs.values()), mixers, dense
+        _parts[network] = list(configs.values()), WeakSet(mixers), WeakSet(dense)
     return _parts[network]
 
 
