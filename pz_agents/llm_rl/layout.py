@@ -98,7 +98,7 @@ def survive_engines[Train: Callable[..., Path]](train: Train) -> Train:
             if not (failure and (alone := _remove_engines(settings))):
                 raise
         _logger.warning(
-            "an engine has failed, so transformers samples in the run's own process. `--set "
+            "an engine has failed, so pz's sampler plays in the run's own process. `--set "
             "engines=0` does so from the start, and `vllm_required` stops instead. The cause: %s",
             failure,
         )

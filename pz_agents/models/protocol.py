@@ -45,7 +45,8 @@ class GenerateRequest:
     prompt_ids: [P] token ids, special tokens and chat template already in place.
     temperature: 0 is greedy; log-probs are then those of temperature 1.
     top_p, top_k: 1.0 and 0 are off; anything else biases training and is refused there.
-    seed: decides the sample alone; the other requests of the batch do not matter.
+    seed: decides the noise of every draw. The other requests of the batch can change a sample only
+        by rounding, which in 16 bits happens often.
     stop_ids: generation ends after any of these (the end-of-turn token is always among them).
     stops: texts, of any number of tokens; generation ends with the token in which the first of them
         is complete. They hold for the answer: not for a thought, nor for white space before it.

@@ -336,7 +336,7 @@ class RankSettings(Settings):
     at a time to the GPU. With `colocate_all` they stay there while it learns, if they fit."""
 
     gradient_checkpointing: bool | None = None
-    """Recompute activations to save memory, for a third more time; None: on GPUs only."""
+    """Recompute activations to save memory, for a third more time; None: where a GPU needs it."""
 
     @property
     def sharded(self) -> bool:

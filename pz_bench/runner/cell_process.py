@@ -374,7 +374,7 @@ def _load_trained(spec: CellSpec, policy: Path) -> tuple[LanguageModel | None, d
         except EngineStartError as error:  # the training may have gone on without it too
             if settings.vllm_required:
                 raise
-            _logger.warning("transformers samples, since vLLM does not start: %s", error)
+            _logger.warning("pz's sampler plays, since vLLM does not start: %s", error)
     return load_model(str(policy)), {}
 
 

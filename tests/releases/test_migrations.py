@@ -1,6 +1,7 @@
 """Files of earlier formats are read as today's; see each package's ``migrate.py``."""
 
 import copy
+import io
 import json
 import pickle
 from dataclasses import fields
@@ -8,6 +9,7 @@ from dataclasses import fields
 import pytest
 
 from pz_agents.migrate import upgrade_observations, upgrade_settings
+from pz_agents.sdk.stored_objects import _Unpickler
 from pz_agents.settings import resolve
 from pz_agents.settings.sources import read_config
 from pz_agents.types import Trajectory
@@ -110,3 +112,11 @@ def test_replay_without_observations_gets_them_from_its_states(instruction):
 @pytest.mark.parametrize("name", ["_is_list", "_union_members", "_read_annotation"])
 def test_names_that_a_stored_settings_class_refers_to_stay(name):
     assert callable(pickle.loads(f"cpz_agents.config\n{name}\n.".encode()))
+
+
+def test_caches_of_a_pickled_model_of_format_13_load():
+    caches = (
+        b"\x80\x02cpz_agents.models.transformers.prefixes\nPrefixCache\n)\x81}V_prefixes\n"
+        b"cpz_agents.models.network.conversations\nConversations\n)\x81}V_size\nK\x00sbsb."
+    )
+    assert _Unpickler(io.BytesIO(caches), {}).load()._prefixes._size == 0

@@ -262,21 +262,21 @@ def test_an_engine_whose_step_fails_is_replaced_and_no_episode_is_lost(train):
 def test_an_engine_that_pz_added_gives_way_to_transformers(train, vllm):
     run = train(language(), [2], vllm=vllm)
     assert_trained(run)
-    assert "so transformers samples" in run["output"]
+    assert "so pz's sampler plays" in run["output"]
 
 
 @pytest.mark.sweep
 def test_priorzero_ppo_goes_on_without_an_engine_that_pz_added(train):
     run = train(MORE_LAYOUTS["priorzero-ppo"], [2], vllm={"starts": False})
     assert_trained(run)
-    assert "so transformers samples" in run["output"]
+    assert "so pz's sampler plays" in run["output"]
 
 
 def test_a_required_engine_that_does_not_start_ends_the_run(train):
     run = train(language(f"{ENGINE} vllm_required=true"), [2], vllm={"starts": False})
     assert run["failed"]
     assert "python3-dev" in run["output"]
-    assert "so transformers samples" not in run["output"]
+    assert "so pz's sampler plays" not in run["output"]
 
 
 def test_a_full_card_at_wake_up_names_the_engines_share(train):
