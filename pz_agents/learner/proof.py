@@ -91,7 +91,8 @@ def _score(body: Any, trie: Trie, arithmetic: Arithmetic) -> list[Tensor]:
 
     def head(states: Tensor) -> Tensor:
         # A critic has no head for tokens, and two layers alone may give logits of any size.
-        return torch.nn.functional.normalize(states) / embedding.std() @ embedding.T
+        logits: Tensor = torch.nn.functional.normalize(states) / embedding.std() @ embedding.T
+        return logits
 
     layers = TrieLayers(body, trie, embedding.device, arithmetic.fast, arithmetic.compiles)
     with torch.set_grad_enabled(bool(weights)), arithmetic.products(embedding.device):

@@ -313,11 +313,11 @@ class Footprint:
             return {}
         learner, passes = self.learner(1), self.sampler(0, PASS_TOKENS)
         kept = () if self.offload else ("weights", "optimizer", "reference")
+        held = sum(learner.get(name, 0) for name in kept)
         if settings.batches_ahead:  # the update runs meanwhile
-            kept = tuple(rank := self.rank(self.peak_tokens()))
-            learner |= rank
+            held = sum(self.rank(self.peak_tokens()).values())
         return {
-            "learner": sum(learner.get(name, 0) for name in kept),
+            "learner": held,
             "engine": self.engine_bytes * settings.colocate_all,
             "copies": self.copies() * passes["weights"],
             **{name: learner[name] for name in _BESIDE_LEARNER},

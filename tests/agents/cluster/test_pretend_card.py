@@ -91,7 +91,7 @@ MORE_LAYOUTS = {
     "r3l": language("model=tiny group_size=4", "r3l"),  # its prompts are too long for `micro`
     "gspo": language("iterations=2", "gspo"),
     "sft": language("schedule=constant", "sft"),
-    "choose": language("choose=true"),
+    "choose": language("choose=true group_size=7"),  # equal replies cancel in an even group
     "choose whole": language("choose=whole"),
     "engine": language(ENGINE),
     "engine of eight": language("engines=8 learner_ranks=8 colocate_all=true fit_gpus=true"),

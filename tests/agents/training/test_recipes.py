@@ -170,7 +170,7 @@ def test_teaching_fits_one_card(size):
 
 def test_slots_fit_the_prefix_cache():
     fitted, given = build("priorzero", gpus="1x24"), build("priorzero", gpus="1x24", slots=64)
-    assert (fitted.slots, plan(fitted).cached_share) == (8, 1)
+    assert (fitted.slots, plan(fitted).cached_share) == (16, 1)
     assert "Lower `slots`" in plan_text(plan(given))
 
 
