@@ -2,7 +2,7 @@
 
     python benchmarks/speed/shared_prompts.py [--replies 64] [--prompt 1100] [--reply 150]
 
-The updaters take the path of a GPU on any device: the network's own layers, with recomputation.
+The updaters use the network's own layers, with recomputation. Padded rows are their fallback.
 The network is a small random Qwen2; the counts do not depend on its size.
 """
 

@@ -333,9 +333,8 @@ class RowUpdater(Updater):
             weight_decay=0.0,
             **adamw,
         )
-        if shards is None:  # ranks get rows that are cut, and the budget
+        if shards is None:  # ranks get rows that are cut
             self.longest = self._limits.longest
-            self.budget = min(self.budget, self._limits.budget or self.budget)
 
     def _choose_kernels(self) -> None:
         networks = list(dict.fromkeys(self._networks))
@@ -389,7 +388,7 @@ class RowUpdater(Updater):
         )
         self.cut_rows.clear()
         if self.longest:
-            self.budget = min(self.budget, self.longest)
+            self.budget = min(self.budget, self.longest, self._limits.budget or self.longest)
             self.cut(step, self.longest)
         return step if self.team else self.prepare(step)
 

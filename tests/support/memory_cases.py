@@ -128,6 +128,8 @@ def metered(*, meta: bool) -> Iterator[Meter]:
             stack.enter_context(warnings.catch_warnings(action="ignore", category=UserWarning))
             # For fake tensors transformers would make an attention mask that real ones do not get.
             stack.enter_context(patch("transformers.masking_utils.is_tracing", lambda *_: False))
+            for user in ("learner.policy", "models._trie_scores"):  # the trial needs values
+                stack.enter_context(patch(f"pz_agents.{user}.reads_tries", lambda _: True))
         meter = stack.enter_context(Meter())
         stack.enter_context(patch.object(torch.UntypedStorage, "resize_", resize_and_count))
         yield meter

@@ -73,6 +73,7 @@ def test_block_mask_equals_the_dense_mask(window):
     assert (partial_blocks | full_blocks).float().mean() < 0.3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [

@@ -38,6 +38,7 @@ def compare_with_twin():
     assert fused_log_probs(logits, ids, 1.0)[0].isnan().tolist() == [False, False, False, True]
 
 
+@pytest.mark.slow
 def test_fused_log_probs_equal_plain_ones_in_the_interpreter():
     run_interpreted(compare_with_twin)
 
