@@ -136,7 +136,7 @@ class TritonKernel:
         sizes = key_heads * width, key_heads * value_width
         store_token[(count,)](keys, values, *cache, *self._layout[:3], *sizes, _pad(max(sizes)))
 
-        group, is_wide = heads // key_heads, width * queries.itemsize > 256
+        group, is_wide = heads // key_heads, width > 128 or queries.itemsize > 2
         rows = max(_pad(group), 16 if self._decodes else 32 if is_wide else 128)
         bounds = self._cut_tiles(rows // group)
         splits = min(max(_PROGRAMS // (count * key_heads), 1), MOST_SPLITS) if self._decodes else 1
@@ -152,7 +152,6 @@ class TritonKernel:
             **{"IS_TRIE": self._layout[3] is not None, "IS_SPLIT": splits > 1},
             **{"M": rows, "N": 32 if is_wide else 64, "D": _pad(width), "E": _pad(value_width)},
             num_warps=8 if rows >= 128 else 4,
-            num_stages=2,  # more would not fit the shared memory of consumer cards
         )
         if splits > 1:
             padded = MOST_SPLITS, _pad(value_width)
