@@ -27,7 +27,8 @@ from pz_agents.algorithms.losses import Loss, Totals, clipped_policy_loss, soft_
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.algorithms.targets import CommandTarget, ReplyTarget, Target, TaughtRow, add_targets
 from pz_agents.learner.logits import pick_in_chunks
-from pz_agents.learner.policy import MicroBatch, PolicyUpdater, StepRows, at_mask
+from pz_agents.learner.micro_batch import MicroBatch, at_mask
+from pz_agents.learner.policy import PolicyUpdater, StepRows
 from pz_agents.learner.whole_choice import tree_row
 from pz_agents.models._trie_scores import score_tries
 from pz_agents.training.settings import TrainSettings

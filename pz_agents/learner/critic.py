@@ -19,15 +19,8 @@ from pz_agents.algorithms.losses import Loss
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError, WrongModelError
-from pz_agents.learner.policy import (
-    MicroBatch,
-    PolicyUpdater,
-    RowUpdater,
-    StepRows,
-    at_mask,
-    group_numbers,
-    micro_batch,
-)
+from pz_agents.learner.micro_batch import MicroBatch, at_mask, micro_batch
+from pz_agents.learner.policy import PolicyUpdater, RowUpdater, StepRows, group_numbers
 from pz_agents.models import check_model, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models._trie_scores import read_body

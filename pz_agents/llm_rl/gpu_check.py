@@ -19,7 +19,8 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.cluster.placement import local_devices
 from pz_agents.learner.critic import policy_and_critic
 from pz_agents.learner.memory import Machine, Shape, plan_memory, shape_of, size_text
-from pz_agents.learner.policy import PolicyUpdater, log_probs_of, micro_batch
+from pz_agents.learner.micro_batch import log_probs_of, micro_batch
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import GenerateRequest, _gpu, load_model, tiny_folder, vllm
 from pz_agents.models._trie_scores import Arithmetic

@@ -23,7 +23,7 @@ from pz_agents._event_loop import wait_for
 from pz_agents.errors import AgentError
 from pz_agents.learner.batching import micro_batches
 from pz_agents.learner.critic import classifier, classifier_folder
-from pz_agents.learner.policy import side_by_side
+from pz_agents.learner.micro_batch import side_by_side
 from pz_agents.models.chat.tokenizer import ChatTemplate
 from pz_agents.models.network.architecture import context_of
 from pz_agents.models.protocol import ChatModel, Message

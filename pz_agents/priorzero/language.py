@@ -47,7 +47,7 @@ from pz_envs.seeding import generator
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from pz_agents.learner.policy import MicroBatch
+    from pz_agents.learner.micro_batch import MicroBatch
     from pz_agents.learner.sharding import Shards
 
 _STATE = "language.pt"

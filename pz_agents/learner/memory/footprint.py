@@ -19,7 +19,7 @@ from pz_agents.learner.memory.shapes import MOST_TOKENS, shape_of
 from pz_agents.learner.workload import Workload, find_workload
 from pz_agents.models import find_recipe_model
 from pz_agents.models._choices import CANNOT_CHOOSE
-from pz_agents.models._scoring import FUSED_CHUNKS, LOGITS, PASS_TOKENS
+from pz_agents.models._scoring import FUSED_CHUNKS, LOGITS, MOST_ROWS, PASS_TOKENS
 from pz_agents.prompting.conversation import TEMPLATES
 from pz_agents.runtime._gpus import Machine
 from pz_agents.training.settings import (
@@ -47,10 +47,6 @@ COMMAND_TOKENS = 160
 
 STORED_BYTES = 12
 """Bytes on disk for each token that a training has played: its id, its log-prob, its text."""
-
-
-_SAMPLED_ROWS = 512
-"""Most rows of logits that pz's sampler holds on a GPU."""
 
 
 _BUSY_TOKENS = 4096
@@ -323,7 +319,7 @@ class Footprint:
             **{name: learner[name] for name in _BESIDE_LEARNER},
             "activations": self.players() * passes["activations"],
             # In the weights' type, in float32, and their log-softmax.
-            "logits": self.players() * 10 * _SAMPLED_ROWS * self.shape.vocabulary,
+            "logits": self.players() * 10 * MOST_ROWS * self.shape.vocabulary,
         }
 
     def kv_cache(self) -> tuple[int, float]:

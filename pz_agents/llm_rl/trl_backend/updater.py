@@ -29,7 +29,8 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.algorithms.targets import TaughtRow
 from pz_agents.learner.batching import Indices
 from pz_agents.learner.logits import pick_in_chunks
-from pz_agents.learner.policy import MicroBatch, PolicyUpdater, at_mask
+from pz_agents.learner.micro_batch import MicroBatch, at_mask
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.learner.sharding import Shards
 from pz_agents.learner.shared_prefixes import trie_batches
 from pz_agents.learner.state import trained_weights

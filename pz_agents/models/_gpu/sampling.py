@@ -8,13 +8,13 @@ import torch
 from torch import Tensor
 
 from pz_agents.models import _gpu
+from pz_agents.models._gpu.compiling import configure_compiler, run_layer
 from pz_agents.models._gpu.draw import draw
 from pz_agents.models._gpu.graphs import GraphDecoder
 from pz_agents.models._gpu.paged import TritonKernel
-from pz_agents.models._gpu.trie_kernels import configure_compiler, run_layer
 from pz_agents.models._scoring import PREFIX_BYTES
 from pz_agents.models._trie_scores import Arithmetic, candidate_log_probs
-from pz_agents.models.network.architecture import decoder_layers, some_ids
+from pz_agents.models.network.architecture import dense_layers, some_ids
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.sampler import draws
 from pz_agents.models.sampler.attention import PlainKernel
@@ -41,7 +41,7 @@ def speed_up(runner: TorchRunner, network: Any) -> None:
     if _gpu.is_worth_compiling(network):
         compile_layers(runner)
         if not prove("The sampler's compiled layers"):
-            for layer in decoder_layers(runner.twin.body):
+            for layer in dense_layers(runner.twin.body):
                 del layer.forward
     runner.decoder = GraphDecoder(runner)
     if not prove("The sampler's CUDA graphs"):
@@ -50,7 +50,7 @@ def speed_up(runner: TorchRunner, network: Any) -> None:
 
 def compile_layers(runner: TorchRunner) -> None:
     """Let the runner's decoder layers run compiled."""
-    for layer in decoder_layers(runner.twin.body):
+    for layer in dense_layers(runner.twin.body):
         layer.forward = partial(_run_layer, layer)
 
 

@@ -1,47 +1,25 @@
-"""What ``torch.compile`` builds for a pass over a trie: FlexAttention, and the decoder layers.
+"""FlexAttention over a trie. Its plain twin is the blocks of ``network/trie_layers.py``.
 
-Both are compiled for any number of nodes, and all layers share their graphs. Attention is compiled
-apart from the layers, so that a network too small for compiled layers gets it too. The plain twins
-are the blocks of ``network/trie_layers.py`` and the layers themselves.
+It is compiled apart from the layers, so that a network too small for compiled layers gets it too.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import cache
 from typing import Any
 
 import torch
-import torch._dynamo
-import torch.fx.experimental._config as shape_config
 from torch import Tensor
 from torch.nn.attention.flex_attention import BlockMask, flex_attention
+
+from pz_agents.models._gpu.compiling import compile_once
 
 BLOCK = 128
 """Nodes in a block of the mask."""
 
 _HEAD_WIDTHS = (16, 32, 64, 128, 256)
 
-_DYNAMO = {
-    # Policy, reference and critic, with and without gradient or adapter, each have their graphs.
-    "recompile_limit": 64,
-    # Scales and epsilons are constants, and not inputs from the host.
-    "specialize_float": True,
-    # Otherwise nothing would notice that the adapter of a sharded layer is switched off.
-    "skip_fsdp_guards": False,
-}
-
 
 def count_padding(nodes: int) -> int:
     """Return how many nodes fill up a trie's last block. One block alone would be compiled anew."""
     return max(-nodes % BLOCK, 2 * BLOCK - nodes)
-
-
-@contextmanager
-def configure_compiler() -> Iterator[None]:
-    """Set meanwhile what this file's functions are compiled with."""
-    # Duck shapes would tie the number of nodes to any width that it first happens to equal.
-    with torch._dynamo.config.patch(_DYNAMO), shape_config.patch(use_duck_shape=False):
-        yield
 
 
 def make_block_mask(ends: Tensor, positions: Tensor, window: int | None) -> BlockMask:
@@ -96,7 +74,7 @@ def attend(
     dtype: torch.dtype,
 ) -> Tensor:
     """Return attention [1, N, heads, width] in ``dtype``, for inputs [1, heads, N, width]."""
-    mixed: Tensor = _compile(_attend, True)(queries, keys, values, mask, scale, softcap, dtype)
+    mixed: Tensor = compile_once(_attend, True)(queries, keys, values, mask, scale, softcap, dtype)
     return mixed
 
 
@@ -125,17 +103,3 @@ def _attend(
     )
     result: Tensor = mixed.transpose(1, 2).contiguous()
     return result
-
-
-def run_layer(layer: Any, *args: Any, **kwargs: Any) -> Any:
-    """Return what the ``forward`` of a decoder layer's class does, by compiled graphs."""
-    return _compile(_run_layer, False)(layer, *args, **kwargs)
-
-
-def _run_layer(layer: Any, *args: Any, **kwargs: Any) -> Any:
-    return type(layer).forward(layer, *args, **kwargs)
-
-
-@cache
-def _compile(function: Callable[..., Any], is_one_graph: bool) -> Callable[..., Any]:
-    return torch.compile(function, dynamic=True, fullgraph=is_one_graph)

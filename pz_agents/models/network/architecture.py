@@ -329,6 +329,15 @@ def decoder_layers(network: Any) -> list[torch.nn.Module]:
     return [layer for layer in network.modules() if isinstance(layer, GradientCheckpointingLayer)]
 
 
+def dense_layers(network: Any) -> list[torch.nn.Module]:
+    """Return the decoder layers whose shapes do not depend on the tokens, so that they compile.
+
+    The others have experts or mixers, whose weights have three dimensions.
+    """
+    layers = decoder_layers(network)
+    return [layer for layer in layers if all(weight.ndim < 3 for weight in layer.parameters())]
+
+
 def states_at(network: Any, where: Any, **inputs: Tensor) -> Tensor:
     """Return the last hidden states [N, H] at some positions.
 

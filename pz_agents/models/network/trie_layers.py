@@ -5,7 +5,7 @@ score matrix of the whole sequence exists. Recurrent and convolutional layers (M
 DeltaNet) run on the trie's paths, a few positions at a time, and pass their states on. Both work
 on any device and under adapters. ``reads_tries`` tries whether they are right for an architecture.
 
-A card may attend by FlexAttention instead, and run compiled layers (``_gpu/trie_kernels.py``).
+A card may attend by FlexAttention instead, and run compiled layers (``_gpu/``).
 """
 
 from collections.abc import Callable, Iterator
@@ -27,6 +27,7 @@ from pz_agents.models.network.architecture import (
     FAILURES,
     agree,
     decoder_layers,
+    dense_layers,
     once,
     passes,
     some_ids,
@@ -93,8 +94,8 @@ class TrieLayers:
 
             self.kernels, trie = trie_kernels, trie.pad(trie_kernels.count_padding(len(trie.ids)))
         self._trie, self._device = trie, device
-        self._configs, self._mixers, dense_layers = _find_parts(network)
-        self.compiled = dense_layers if fast and compiles else ()
+        self._configs, self._mixers, dense = _find_parts(network)
+        self.compiled = dense if fast and compiles else ()
         arrays = torch.from_numpy(np.stack([trie.ids, trie.positions, trie.ends]))
         ids, self._positions, self._ends = arrays.to(device, non_blocking=True)
         self.inputs = {"input_ids": ids[None], "position_ids": self._positions[None]}
@@ -124,7 +125,9 @@ class TrieLayers:
                     layer.forward = partial(_run_layer, layer)
                     stack.callback(delattr, layer, "forward")
             if self.kernels:
-                stack.enter_context(self.kernels.configure_compiler())
+                from pz_agents.models._gpu.compiling import configure_compiler
+
+                stack.enter_context(configure_compiler())
             yield
 
     def block_mask(self, window: int | None) -> Any:
@@ -240,18 +243,14 @@ class _States:
 
 
 def _find_parts(network: Any) -> _Parts:
-    """Return the configs that name an attention, the mixers, and the layers that can be compiled.
-
-    Experts and mixers have shapes that depend on the tokens, and weights of three dimensions.
-    """
+    """Return the configs that name an attention, the mixers, and the ``dense_layers``."""
     if network not in _parts:
         configs = {
             id(part.config): part.config for part in network.modules() if has_attention(part)
         }
         layers = decoder_layers(network)
         mixers = [part for layer in layers for part in layer.modules() if is_mixer(part)]
-        dense = [layer for layer in layers if all(w.ndim < 3 for w in layer.parameters())]
-        _parts[network] = list(configs.values()), WeakSet(mixers), WeakSet(dense)
+        _parts[network] = list(configs.values()), WeakSet(mixers), WeakSet(dense_layers(network))
     return _parts[network]
 
 
@@ -276,7 +275,9 @@ def recompute_layers(network: Any) -> Iterator[None]:
 def _run_layer(layer: Any, *args: Any, **kwargs: Any) -> Any:
     layers = _active.get()
     if layers and layer in layers.compiled:
-        return layers.kernels.run_layer(layer, *args, **kwargs)
+        from pz_agents.models._gpu.compiling import run_layer
+
+        return run_layer(layer, *args, **kwargs)
     return type(layer).forward(layer, *args, **kwargs)
 
 

@@ -15,7 +15,7 @@ from torch.nn.attention import flex_attention
 from pz_agents.algorithms.losses import token_log_probs
 from pz_agents.learner import proof
 from pz_agents.models import _gpu
-from pz_agents.models._gpu import trie_kernels
+from pz_agents.models._gpu import compiling, trie_kernels
 from pz_agents.models.network.reply_trees import TreeRow
 from pz_agents.models.network.tries import merge_rows
 
@@ -40,7 +40,7 @@ def graphs(monkeypatch):
     monkeypatch.setattr(_gpu, "LEAST_COMPILED", 0)
     monkeypatch.setattr(proof, "_BRANCHES", ((100, 20, 3), (5, 30, 0)))
     yield compiled
-    trie_kernels._compile.cache_clear()
+    compiling.compile_once.cache_clear()
     torch.compiler.reset()
 
 

@@ -30,7 +30,8 @@ from pz_agents.algorithms.rows import TrainRow, rows_of
 from pz_agents.errors import ModelError
 from pz_agents.learner.batching import micro_batches
 from pz_agents.learner.memory import advice
-from pz_agents.learner.policy import group_numbers, log_probs_of, micro_batch
+from pz_agents.learner.micro_batch import log_probs_of, micro_batch
+from pz_agents.learner.policy import group_numbers
 from pz_agents.models.network.architecture import head_is_plain
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings, algorithm_options

@@ -6,7 +6,7 @@ import torch
 from learner_cases import wide_network
 
 from pz_agents.algorithms.rows import TrainRow
-from pz_agents.learner import policy
+from pz_agents.learner import micro_batch, policy
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.learner.shared_prefixes import trie_batches, trie_size
 from pz_agents.models._trie_scores import text_states
@@ -38,7 +38,7 @@ def gradients_of(updater, texts=TEXTS):
 
 
 def on_reading(updater, hook):
-    policy.head_is_plain(updater.module)  # trials, which read too
+    micro_batch.head_is_plain(updater.module)  # trials, which read too
     reads_tries(updater.module)
     embeddings = updater.module.get_input_embeddings()
     embeddings.register_forward_pre_hook(lambda module, inputs: hook(inputs[0].numel()))

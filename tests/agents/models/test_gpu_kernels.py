@@ -85,15 +85,15 @@ def test_faulty_kernels_give_way_to_plain_ones(fault, monkeypatch, caplog):
 
 
 def test_compiled_layers_share_one_graph(monkeypatch):
-    from pz_agents.models._gpu import sampling, trie_kernels
+    from pz_agents.models._gpu import compiling, sampling
 
     graphs = []
     compiled = torch.compile(
-        trie_kernels._run_layer,
+        compiling._run_layer,
         dynamic=True,
         backend=lambda graph, _: graphs.append(graph) or graph,
     )
-    monkeypatch.setattr(trie_kernels, "_compile", lambda *_: compiled)
+    monkeypatch.setattr(compiling, "compile_once", lambda *_: compiled)
     model = make_model("qwen2")
     sampling.compile_layers(model._find_sampler().runner)
     assert_plain(model, make_requests([70, 9, 33]))

@@ -15,8 +15,8 @@ from published_templates import make_tokenizer, source_of, wrap
 from tool_chats import PlannedModel, calling, tokenizer_of
 
 from pz_agents.algorithms.rows import rows_of
+from pz_agents.learner.micro_batch import log_probs_of, micro_batch
 from pz_agents.learner.packing import pack_rows, unpack_rows
-from pz_agents.learner.policy import log_probs_of, micro_batch
 from pz_agents.models import load_model
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
 from pz_agents.models.grammar import Free, Grammar, GrammarError, OneOf, Regex, chat_grammar

@@ -116,9 +116,9 @@ def test_jump_longer_than_the_history_is_refused():
 def test_between_jumps_the_model_reads_only_what_is_new(model, monkeypatch):
     read, original = [], cpu_network.Network.read
 
-    def count(self, texts, additions, **options):
-        read.extend(map(len, additions))
-        return original(self, texts, additions, **options)
+    def count(self, batch, addresses):
+        read.append(len(batch.ids))
+        return original(self, batch, addresses)
 
     monkeypatch.setattr(cpu_network.Network, "read", count)
     tokens = {}

@@ -8,7 +8,7 @@ from unittest import mock
 import torch
 
 from pretend_card import engine
-from pz_agents.learner import policy, sharding
+from pz_agents.learner import micro_batch, policy, sharding
 from pz_agents.llm_rl import trl_arguments
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero import prior_trainer
@@ -67,7 +67,7 @@ def _patch(*arguments):
 
 MISTAKES = {
     "mask on the host": _patch(policy, "micro_batch", _mask_on_host),
-    "zeros without a device": _patch(policy, "at_mask", _zeros_without_device),
+    "zeros without a device": _patch(micro_batch, "at_mask", _zeros_without_device),
     "old log-probs on the host": _patch(policy.PolicyUpdater, "prepare", _old_on_host),
     "numpy without cpu": _patch(policy, "mismatch", _numpy_without_cpu),
     "host tensor for NCCL": _patch(sharding.Shards, "add_up", _sum_on_host),
