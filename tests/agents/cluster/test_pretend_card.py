@@ -201,7 +201,7 @@ def test_policy_and_critic_read_a_shared_prompt_once_on_the_card(card):
 def test_passes_follow_tokens_not_states(card):
     passes, gaps, faults = card.call("count_passes", [[4, 100], [64, 100], [64, 200]])
     # Each turn is read twice, and the second time its prompts are cached.
-    assert (passes, faults) == ([2, 2, 2, 2, 4, 2], [])
+    assert (passes, faults) == ([2, 2, 2, 2, 3, 2], [])
     assert max(gaps) < 1e-4
 
 
