@@ -254,7 +254,7 @@ def reached_limit(trajectory: Trajectory) -> bool:
     return trajectory.truncated not in ("", "stopped")
 
 
-def shared_length(first: Ids, second: Ids) -> int:
+def shared_length(first: NDArray[np.integer], second: NDArray[np.integer]) -> int:
     """Return how many tokens two texts have in common at their beginning."""
     same = first[: len(second)] == second[: len(first)]
     return len(same) if same.all() else int(same.argmin())

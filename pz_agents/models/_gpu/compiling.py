@@ -26,7 +26,8 @@ _DYNAMO = {
 def configure_compiler() -> Iterator[None]:
     """Set meanwhile what ``compile_once``'s functions are compiled with."""
     # Duck shapes would tie the number of nodes to any width that it first happens to equal.
-    with torch._dynamo.config.patch(_DYNAMO), shape_config.patch(use_duck_shape=False):
+    shapes = shape_config.patch(use_duck_shape=False)  # type: ignore[attr-defined]
+    with torch._dynamo.config.patch(_DYNAMO), shapes:
         yield
 
 

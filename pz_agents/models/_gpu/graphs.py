@@ -122,7 +122,7 @@ class GraphDecoder:
 @cache
 def _find_stream(device: torch.device) -> Any:
     """Return the stream for all captures; cuBLAS keeps a workspace for each stream."""
-    return torch.cuda.Stream(device)
+    return torch.cuda.Stream(device)  # type: ignore[no-untyped-call]
 
 
 def _refuse_waiting(step: Step) -> None:

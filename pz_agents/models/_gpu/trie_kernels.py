@@ -91,7 +91,7 @@ def _attend(
         assert softcap
         return (score / softcap).tanh() * softcap
 
-    mixed: Any = flex_attention(
+    mixed: Any = flex_attention(  # type: ignore[call-overload]  # it lists few kernel options
         queries.to(dtype),
         keys.to(dtype),
         values.to(dtype),

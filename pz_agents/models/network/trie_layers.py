@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import cache, cached_property, partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakSet
 
 import numpy as np
@@ -154,7 +154,7 @@ class TrieLayers:
         seen = (block.keys <= nodes) & (nodes < self._ends[block.keys])
         if window:
             seen &= self._positions[nodes] - self._positions[block.keys] < window
-        return seen
+        return cast(Tensor, seen)
 
     def attend_short(
         self, window: int | None, scale: float, queries: Tensor, keys: Tensor, values: Tensor
@@ -334,7 +334,9 @@ def is_mixer(module: Any) -> bool:
 def _register_attention(in_compiled_layers: bool) -> str:
     """Return the name by which transformers finds ``_attend``, which no compiler may trace."""
     name = "pz_trie_compiled" if in_compiled_layers else "pz_trie"
-    attend = torch.compiler.disable(_attend) if in_compiled_layers else _attend
+    attend = _attend
+    if in_compiled_layers:
+        attend = torch.compiler.disable(_attend)  # type: ignore[no-untyped-call]
     AttentionInterface.register(name, attend)
     return name
 

@@ -145,7 +145,7 @@ class PlainKernel:
             self._masks[window] = [self._find_visible(block, window) for block in self._blocks]
         outputs = []
         for tokens, slots, seen in zip(self._tokens, self._slots, self._masks[window], strict=True):
-            gathered = (part.index_select(0, slots).unflatten(0, (len(seen), -1)) for part in cache)
+            gathered = (x.index_select(0, slots).view(len(seen), -1, *x.shape[1:]) for x in cache)
             parts = (part.transpose(1, 2) for part in (queries[tokens], *gathered))
             outputs.append(_attend_tiles(seen, scoring, *parts).transpose(1, 2).flatten(0, 1))
         return torch.cat(outputs).index_select(0, self._outputs)
@@ -189,7 +189,7 @@ def _attend_tiles(seen: Tensor, scoring: Scoring, *parts: Tensor) -> Tensor:
     (queries, keys, values), (scale, _, softcap, sinks) = parts, scoring
     if softcap or sinks is not None:
         rows = zip(seen[:, 0], *(part[:, None] for part in parts), strict=True)
-        return torch.cat([attend_block(mask, scale, softcap, *row, sinks) for mask, *row in rows])
+        return torch.cat([attend_block(m, scale, softcap, q, k, v, sinks) for m, q, k, v in rows])
     if queries.shape[2] > 1:
         return attend_block(seen, scale, None, queries, keys, values)
     # Heads that share their keys go in as queries of one head, so that no key is copied.

@@ -197,7 +197,7 @@ class Sampler:
         with self._lock:
             texts = self._read([EMPTY], [np.asarray(prefix, np.int32)]).texts
             nodes = self.runner.read_forest(texts, forest, layers=True)
-        return nodes.layers[forest.sources[forest.sources > 0] - 1, -1]
+        return nodes.layers[:, -1].take(forest.sources[forest.sources > 0] - 1, axis=0)
 
     def _group_requests(self, requests: Sequence[ScoreRequest]) -> Iterator[list[ScoreRequest]]:
         """Yield consecutive requests whose prompts fit the cache, and their nodes a pass."""

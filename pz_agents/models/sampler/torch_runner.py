@@ -1,7 +1,7 @@
 """The sampler's runner on transformers' own layers, for any device; see ``Runner``."""
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import Any
 
 import numpy as np
@@ -147,8 +147,9 @@ class TorchRunner:
             own = layout._replace(starts=layout.starts[part], columns=layout.columns[part])
             inputs = torch.from_numpy(np.stack([ids[part], positions[part]])).to(self.device)
             where = torch.from_numpy(np.flatnonzero(wanted[part])).to(self.device)
-            recording = record_layers(self.twin.body, (0, where)) if layers else nullcontext([])
-            with self.computing(), recording as recorded:
+            with self.computing(), ExitStack() as stack:
+                if layers:
+                    recorded = stack.enter_context(record_layers(self.twin.body, (0, where)))
                 kernel = self.make_kernel(own, self.device)
                 finals.append(self.run_body(inputs[0], inputs[1], kernel)[where])
             stacks.append(torch.stack(recorded, 1).float().cpu().numpy() if layers else NO_LAYERS)
