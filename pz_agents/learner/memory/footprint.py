@@ -37,6 +37,11 @@ OBSERVATION_TOKENS = 150
 """Tokens that an environment is assumed to add each turn."""
 
 
+LIST_TOKENS = 150
+"""Tokens that a turn's list of commands is assumed to add where a template keeps old lists. With
+`coached`, a turn of ALFWorld adds 298 tokens in all."""
+
+
 USED_REPLY = 0.3
 """Share of ``max_new_tokens`` that a reply is assumed to have on average."""
 
@@ -106,7 +111,10 @@ class Footprint:
         settings = self.load.training
         self.settings, self.machine = settings, machine
         first = (self.load.prompt_tokens or PROMPT_TOKENS) + OBSERVATION_TOKENS
-        self.prompts = prompts or PromptTokens(first, OBSERVATION_TOKENS)
+        template = TEMPLATES.get(settings.template or "")
+        keeps_lists = template is not None and template.by_family and not template.trims_past
+        later = OBSERVATION_TOKENS + LIST_TOKENS * keeps_lists
+        self.prompts = prompts or PromptTokens(first, later)
         self.shape = shape = shape_of(settings.model)
         options = algorithm_options(settings)
         gpu = machine.gpus > 0
