@@ -148,6 +148,7 @@ else
   # These ask for more than pz calls: rliable for a plotting stack, where the tests use its metrics.
   "${uv[@]}" --no-deps alfworld scienceworld rliable textworld-express textarena
   engine Ray -e ./pz_envs -e './pz_agents[ray]' # it has no build for Python 3.15 yet
+  engine bitsandbytes -e ./pz_envs -e './pz_agents[qlora]'
   engine Jericho jericho
   engine TextWorld --no-deps textworld
   engine Minigrid minigrid

@@ -34,6 +34,7 @@ from pz_agents.algorithms.losses import (
 )
 from pz_agents.algorithms.rows import TrainRow, episode_shares, rows_of
 from pz_agents.algorithms.targets import TaughtRow
+from pz_agents.errors import WrongModelError
 from pz_agents.learner.batching import Indices, Step
 from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.divergence import Divergences
@@ -49,6 +50,7 @@ from pz_agents.learner.micro_batch import (
 from pz_agents.learner.muon import use_muon
 from pz_agents.learner.packing import FIELDS, MARKS, pack_rows, split_array, unpack_rows
 from pz_agents.learner.proof import prove_kernels
+from pz_agents.learner.qlora import check_qlora
 from pz_agents.learner.shared_prefixes import trie_batches, trie_shares, trie_size
 from pz_agents.learner.uniform_kl import UniformDivergences
 from pz_agents.learner.unsampled import (
@@ -70,7 +72,8 @@ from pz_agents.models.network.architecture import (
     split_at_switch,
 )
 from pz_agents.models.network.trie_layers import reads_tries
-from pz_agents.models.weights.adapters import without_adapter
+from pz_agents.models.weights.adapters import copy_adapted, has_adapter, without_adapter
+from pz_agents.models.weights.quantized import has_4bit_layers
 from pz_agents.training.schedules import Schedule, StepSchedule
 from pz_agents.training.settings import RankSettings, TrainSettings, algorithm_options
 from pz_agents.types import _UNSCORED, Trajectory
@@ -127,6 +130,8 @@ def reference_of(
     """
     if ranks is not None and ranks.sharded and shards is None:
         return None
+    if has_adapter(module) and has_4bit_layers(module):  # the run begins with this adapter
+        return copy_adapted(module)
     return module if adapter else copy.deepcopy(module).requires_grad_(False)
 
 
@@ -144,6 +149,13 @@ class RowUpdater(Updater):
     def __init__(
         self, module: Any, settings: TrainSettings, shards: Shards | None = None, **adamw: Any
     ) -> None:
+        if has_4bit_layers(module):
+            check_qlora(settings)
+        elif getattr(module, "is_quantized", False):
+            raise WrongModelError(
+                f"{settings.model} is quantized in a way that pz cannot train. Take the original "
+                "model, with `?load_in_4bit=true` after its name"
+            )
         self.cut_rows: set[int] = set()
         self.settings = settings
         self.out_of_memory, self._limits = 0, PassLimits()

@@ -21,6 +21,7 @@ from pz_agents.models.network.architecture import decoder_layers, states_at, voc
 from pz_agents.models.network.reply_trees import TreeRow
 from pz_agents.models.network.trie_layers import TrieLayers, recompute_layers
 from pz_agents.models.network.tries import Trie, merge_rows
+from pz_agents.models.weights.quantized import cast_to_float32
 
 MOST_ERROR = 0.15
 """Share of their norm by which scores or gradients may differ. In SmolLM2-135M, bfloat16 moves them
@@ -53,7 +54,7 @@ def measure_error(
     """Return the larger relative difference of the two kinds of kernels: scores, or gradient."""
     body = _copy_last_layers(network.base_model).to(device)
     if autocast is None:
-        body.float()
+        cast_to_float32(body)
     trie, plain = _draw_trie(vocabulary_of(body)), Arithmetic(autocast)
     fast = plain._replace(fast=True, compiles=_gpu.is_worth_compiling(network))
     with recompute_layers(body) if recomputes else nullcontext():
@@ -64,7 +65,10 @@ def measure_error(
 
 def _copy_last_layers(body: Any) -> Any:
     """Return a network's body with two layers, whose weights share the memory of its own."""
-    views = {id(w): torch.nn.Parameter(w.detach(), w.requires_grad) for w in body.parameters()}
+    views = {
+        id(w): torch.nn.Parameter(w.detach(), w.requires_grad) if w.is_floating_point() else w
+        for w in body.parameters()
+    }
     short = copy.deepcopy(body, views)
     layers = set(decoder_layers(short))
     for part in list(short.modules()):

@@ -31,6 +31,7 @@ from pz_agents.learner.state import UpdaterState
 from pz_agents.models.network.architecture import decoder_layers
 from pz_agents.models.network.trie_layers import recompute_layers
 from pz_agents.models.weights.adapters import add_adapter
+from pz_agents.models.weights.quantized import cast_to_float32
 from pz_agents.runtime.deadline import check_deadline
 from pz_agents.training.schedules import Schedule
 from pz_envs.seeding import derive_seed
@@ -102,7 +103,7 @@ class Updater(Batcher, UpdaterState):
         self.trains_adapter = bool(lora_rank)
         self.delegates = ranks is not None and ranks.sharded and shards is None
         if shards is None and (autocast is None or not (lora_rank or self.delegates)):
-            module.float()
+            cast_to_float32(module)
         if lora_rank:
             self._add_adapter(lora_rank, derive_seed(seed, "lora") % 2**31)
         self._choose_kernels()
@@ -148,7 +149,7 @@ class Updater(Batcher, UpdaterState):
         if self.shards is not None:
             self.shards.add(reference, self.autocast)
         elif self.autocast is None:
-            reference.float()
+            cast_to_float32(reference)
 
     def pack(self, step: Any) -> bytes:
         """Return ``step`` for the learner ranks."""

@@ -9,6 +9,7 @@ from pz_agents.data.env import env_row
 from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
+from pz_agents.learner.qlora import check_qlora
 from pz_agents.llm_rl.collector import env_factory, needs_prompted_agent
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.returns import check_returns
@@ -72,6 +73,7 @@ def check_conflicts(settings: TrainSettings) -> None:
     options = algorithm_options(settings)
     if settings.agent == "reflexion" and settings.episode_turns == settings.max_turns:
         raise ConfigError(NEEDS_ATTEMPTS)
+    check_qlora(settings)
     if settings.backend == "trl":
         check_backend(settings)
     env_row(settings.env)

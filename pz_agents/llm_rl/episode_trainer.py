@@ -33,6 +33,7 @@ from pz_agents.llm_rl.layout import remove_layout
 from pz_agents.llm_rl.models import load_models
 from pz_agents.llm_rl.modes import BENCH_EPISODES, train_both
 from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_from_arguments
+from pz_agents.models.weights.quantized import import_bitsandbytes
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.settings import resolve
 from pz_agents.training.checkpoint import last_step, steps_in, write_folder
@@ -46,6 +47,8 @@ _PLACEHOLDERS = 2
 """Prompts that TRL is given for one update; its groups have at least two."""
 
 _BEFORE_STEP, _AFTER_STEP = "on_pre_optimizer_step", "on_optimizer_step"
+
+import_bitsandbytes(required=False)  # TRL imports it with its trainer
 
 
 class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]

@@ -4,6 +4,7 @@ A spec is ``tiny``, ``mini`` or another name of ``NAMED``, a ``save_pretrained``
 run's folder, a ``.gguf`` file, ``recipe:NAME``, ``ORG/NAME[@REVISION]`` on the Hugging Face hub,
 ``openai:MODEL[@URL]``, ``vllm:`` or ``supervised:`` before one of these, or ``scripted:A|B``.
 Arguments of the chat template follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
+So does ``load_in_4bit=true``, which quantizes the weights while they are loaded.
 Importing this package imports neither torch nor transformers; loading a model does.
 """
 
@@ -44,6 +45,7 @@ from pz_agents.models.files.folders import (
     merges_on_load,
     read_config,
 )
+from pz_agents.models.files.four_bit import asks_for_4bit, has_4bit_mark, is_4bit_config
 from pz_agents.models.files.hub import (
     hub_folder,
     is_offline,
@@ -97,7 +99,13 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     name = name_model(spec)
     if merges_on_load(folder):
         folder = merge_adapter(folder.resolve())
-    model = TransformersModel(folder, device=device, name=name, template_arguments=arguments)
+    model = TransformersModel(
+        folder,
+        device=device,
+        name=name,
+        template_arguments=arguments,
+        load_in_4bit=asks_for_4bit(arguments),
+    )
     return _note_memory(model, spec)
 
 
@@ -193,6 +201,27 @@ def read_own_template(spec: str) -> str:
         if base := read_base(folder, download=False):
             return read_own_template(base)
     return "chat"
+
+
+def loads_in_4bit(spec: str) -> bool:
+    """Return whether ``spec`` is a local model with 4-bit weights; none are loaded or downloaded.
+
+    Raises:
+        ModelError: the argument ``load_in_4bit`` is neither true nor false.
+    """
+    if not spec or spec.partition(":")[0] in KINDS:
+        return False
+    name, arguments = split_arguments(spec)
+    if asks_for_4bit(arguments):
+        return True
+    if is_named(name) or name.startswith(_RECIPE) or name.endswith(".gguf"):
+        return False
+    with contextlib.suppress(ModelError):  # loading reports it
+        folder = find_folder(name, weights=False)
+        if is_adapter(folder):
+            return has_4bit_mark(folder) or loads_in_4bit(read_base(folder))
+        return is_4bit_config(read_config(folder / "config.json"))
+    return False
 
 
 def name_model(spec: str) -> str:
@@ -307,9 +336,10 @@ def merge_adapter(folder: Path, parent: Path | None = None) -> Path:
     """Return a folder with the whole weights of the model in ``folder``, to train on from.
 
     An adapter is added to its base once, into a folder in ``parent`` (None: beside the adapter).
-    One that is merged on loading goes into pz's cache. Any other folder is returned.
+    One that is merged on loading goes into pz's cache. Any other folder is returned, and so is an
+    adapter on 4-bit weights: it cannot be merged, and is trained on itself.
     """
-    if not is_adapter(folder):
+    if not is_adapter(folder) or loads_in_4bit(str(folder)):
         return folder
     from pz_agents.models.weights.merging import needs_only_weights, warn_of_rounding, write_merged
 
@@ -328,12 +358,12 @@ def merge_adapter(folder: Path, parent: Path | None = None) -> Path:
 
 
 def starting_model(spec: str) -> str:
-    """Return what a training run loads for ``spec``: of an adapter, the merged weights."""
+    """Return what a training run loads for ``spec``: of an adapter, see ``merge_adapter``."""
     if spec.partition(":")[0] in KINDS:
         return spec
     name = split_arguments(spec)[0]
     folder = model_folder(name)
-    if not is_adapter(folder):
+    if not is_adapter(folder) or (loads_in_4bit(spec) and not merges_on_load(folder)):
         return spec
     is_ours = not is_hub_id(name) and os.access(folder.resolve().parent, os.W_OK)
     parent = None if is_ours else cache_dir() / "models"

@@ -29,7 +29,7 @@ def keep_base_model(spec: str, run: Path) -> str:
         return spec
 
     def link(target: Path) -> None:
-        source = model_folder(starting_model(name))
+        source = model_folder(starting_model(spec))
         with tempfile.TemporaryDirectory(prefix=".linking-", dir=run) as scratch:
             shutil.copytree(source, Path(scratch, "model"), copy_function=_link_file).rename(target)
 

@@ -446,7 +446,8 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     1 unless it is listed too."""
 
     model: str = "tiny"
-    """What to start from, e.g. `tiny` or a folder; `pz-agents models` lists what can be named."""
+    """What to start from, e.g. `tiny` or a folder; `pz-agents models` lists what can be named.
+    `MODEL?load_in_4bit=true` trains an adapter on its weights in 4 bits (QLoRA)."""
 
     agent: str = pydantic.Field(default="zeroshot", min_length=1)
     """The agent whose model is trained: one that `pz-agents agents` lists, `./file.py:Name`, or

@@ -196,8 +196,9 @@ class Footprint:
             frozen = 4  # as TRL has loaded it
         untrained = self.parameters - (0 if self.lora else sum(self.trained))
         kept = frozen if self.lora or self.settings.sharded else 4
+        saved = kept * self.shape.parameters - self.shape.weight_bytes(kept)  # by 4-bit weights
         return {
-            "weights": 4 * sum(self.trained) + kept * untrained,
+            "weights": 4 * sum(self.trained) + kept * untrained - saved,
             # Policy and critic learn one after the other.
             "gradients": (8 if self.uses_ddp else 4) * max(self.trained),  # DDP's buckets too
             "optimizer": 8 * sum(self.trained),
@@ -244,6 +245,7 @@ class Footprint:
         if not sharded:
             copies = 2 * casts * (shape.embedding + shape.layers * shape.layer)
             waiting = 4 * shape.embedding * full * shape.tied
+            waiting += size * shape.width * shape.inner * shape.is_4bit  # one matrix, dequantized
             return [
                 (max(copies, head), in_head + logits),
                 (copies * (not self.recomputes) + 3 * head, in_head),
@@ -287,7 +289,7 @@ class Footprint:
         """Return what a model holds that keeps ``cached`` tokens and reads ``read`` in one pass."""
         shape = self.shape
         return {
-            "weights": self.loaded * shape.parameters,
+            "weights": shape.weight_bytes(self.loaded),
             "activations": self.loaded * read * (3 * shape.inner + 4 * shape.width),
             "KV cache": self.loaded * cached * 2 * shape.layers * shape.keys,
         }
@@ -356,7 +358,7 @@ class Footprint:
         return {
             **self.rank(tokens),
             "engine": self.engine_bytes * awake,
-            "sampling": self.copies() * (self.loaded * self.shape.parameters + self._episode_kv()),
+            "sampling": self.copies() * (self.shape.weight_bytes(self.loaded) + self._episode_kv()),
             # The sampler reads trained float32 weights from a copy in the type of the products.
             "16-bit weights": 2 * self.trained[0] * (self.shares_network() and self.product == 2),
             "world model": self.load.world_model_bytes,
@@ -427,7 +429,9 @@ class Footprint:
         weights, packed = 4 * shape.parameters, sampler_bytes(shape.parameters, shape.width)
         processes = 1 + settings.workers + settings.engines + self.ranks * settings.sharded
         players = settings.engines or settings.workers
-        if self.load.is_frozen:
+        if shape.is_4bit:
+            models = max(players, self.load.is_frozen) * shape.weight_bytes(4)
+        elif self.load.is_frozen:
             played = shape.stored_bytes * shape.parameters
             models = max(players, 1) * (
                 packed + shape.stored_bytes * shape.embedding if packed else played

@@ -1,6 +1,7 @@
 """Refuses a run that does not fit, and finds the nearest settings with which it does."""
 
 import itertools
+import shlex
 from collections.abc import Mapping
 from typing import Any
 
@@ -8,6 +9,9 @@ from pz_agents.algorithms import load_algorithm
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory.footprint import Footprint, PromptTokens, size_text, workload_of
 from pz_agents.learner.memory.plan import Plan, plan_memory
+from pz_agents.learner.qlora import check_qlora
+from pz_agents.models import loads_in_4bit
+from pz_agents.models.files.four_bit import add_4bit_argument
 from pz_agents.runtime._gpus import Machine
 from pz_agents.settings.presets import list_names, read_preset
 from pz_agents.training.settings import (
@@ -109,6 +113,10 @@ def _savings(given: RunSettings, machine: Machine) -> list[dict[str, Any]]:
         changes.append({"precision": "bfloat16" if machine.bfloat16 else "float32"})
     if not settings.lora_rank:
         changes.append({"lora_rank": 16})
+    if machine.gpus and not loads_in_4bit(settings.model):
+        adapter = {} if settings.lora_rank else {"lora_rank": 16}
+        name = "model" if isinstance(given, TrainSettings) else "language.model"
+        changes.append({name: add_4bit_argument(settings.model), **adapter})
     if settings.max_turns > 1:
         changes.append({"max_turns": settings.max_turns // 2})
     if settings.max_new_tokens > 1:
@@ -133,7 +141,9 @@ def _change(settings: RunSettings, change: Mapping[str, Any]) -> RunSettings:
 
 def _is_allowed(settings: RunSettings, change: Mapping[str, Any]) -> bool:
     try:
-        algorithm_options(workload_of(_change(settings, change)).training)
+        training = workload_of(_change(settings, change)).training
+        algorithm_options(training)
+        check_qlora(training)
     except ConfigError:
         return False
     return True
@@ -186,4 +196,5 @@ def describe_remedy(plan: Plan) -> str:
 
 def change_text(change: Mapping[str, Any], option: str = "") -> str:
     """Return changed settings as the command line takes them, each after ``option``."""
-    return " ".join(f"{option}{key}={str(value).lower()}" for key, value in change.items())
+    texts = {key: v if isinstance(v, str) else str(v).lower() for key, v in change.items()}
+    return " ".join(option + shlex.quote(f"{key}={text}") for key, text in texts.items())

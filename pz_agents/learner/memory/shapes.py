@@ -3,17 +3,21 @@
 import json
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from pz_agents.errors import WrongModelError
-from pz_agents.models import model_folder
+from pz_agents.models import loads_in_4bit, model_folder
 from pz_agents.models.files.adapter_base import read_base
 from pz_agents.models.files.folders import has_weights
+from pz_agents.models.files.four_bit import is_4bit_config
 
 MOST_TOKENS = 2**20
 """The context of a model that names none."""
+
+_QUANTIZED_BYTES = 0.5 + 4 / 64
+"""Of a 4-bit weight, with a float32 scale for each 64. Quantized scales take 8 % less in all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +28,7 @@ class Shape:
     query heads and of all key heads. context: most tokens of a row. tied: the head's weights are
     the embeddings. counted: the parameters in its files; 0: they follow from the sizes.
     heads: the number of query heads; 0: not known. stored_bytes: of a weight in its files.
+    is_4bit: the layers' matrices are loaded in 4 bits.
     """
 
     layers: int
@@ -37,6 +42,7 @@ class Shape:
     counted: int = 0
     heads: int = 0
     stored_bytes: int = 2
+    is_4bit: bool = False
 
     @property
     def embedding(self) -> int:
@@ -60,6 +66,11 @@ class Shape:
     def parameters(self) -> int:
         """Parameters of the whole model."""
         return self.root + self.layers * self.layer
+
+    def weight_bytes(self, size: int) -> int:
+        """Return the bytes of all weights, if one that is not quantized has ``size``."""
+        in_layers = _QUANTIZED_BYTES if self.is_4bit else size
+        return size * self.root + round(in_layers * self.layers * self.layer)
 
     def adapter(self, rank: int) -> int:
         """Return the parameters of an adapter on all linear layers but the head."""
@@ -96,7 +107,12 @@ def shape_of(model: str) -> Shape:
     Raises:
         WrongModelError: there is no such model, or its configuration does not name these sizes.
     """
-    name = model.removeprefix("vllm:").partition("?")[0]
+    model = model.removeprefix("vllm:")
+    return replace(_find_shape(model), is_4bit=loads_in_4bit(model))
+
+
+def _find_shape(model: str) -> Shape:
+    name = model.partition("?")[0]
     try:
         folder = model_folder(name, weights=False)
     except WrongModelError:
@@ -135,7 +151,7 @@ def _read_shape(folder: Path) -> Shape:
     config = {**whole, **whole.get("text_config", {})}
     width, heads = int(config["hidden_size"]), int(config["num_attention_heads"])
     head = int(config.get("head_dim") or width // heads)
-    is_whole = has_weights(folder)
+    is_whole = has_weights(folder) and not is_4bit_config(config)  # else its files hold bytes
     counted = 0 if is_whole else _count_by_index(folder, config)
     for path in folder.glob("model*.safetensors") if is_whole else ():
         try:

@@ -29,7 +29,10 @@ from pz_agents.models.remote import limit_threads
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights.adapters import SCALE, add_adapter
 from pz_agents.models.weights.loading import read_tokenizer
+from pz_agents.models.weights.quantized import import_bitsandbytes
 from pz_agents.training.settings import TrainSettings
+
+import_bitsandbytes(required=False)  # TRL imports it with its trainer
 
 
 class TrlModels:
@@ -158,7 +161,7 @@ class _LoadedModel(TransformersModel):
         self.network = network
         super().__init__(folder, device=network.device.type, **naming)
 
-    def _load_network(self, folder: Path, target: torch.device) -> Any:
+    def _load_network(self, folder: Path, target: torch.device, in_4bit: bool) -> Any:
         return self.network
 
 

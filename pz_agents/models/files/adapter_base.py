@@ -5,7 +5,7 @@ from pathlib import Path
 
 from pz_agents.errors import WrongModelError
 from pz_agents.models.files.commits import HUB_SPEC, HubModel, read_commits, write_commits
-from pz_agents.models.files.folders import ADAPTER_CONFIG, is_run, read_config
+from pz_agents.models.files.folders import ADAPTER_CONFIG, is_adapter, is_run, read_config
 from pz_agents.models.files.hub import hub_folder, parse_own_snapshot
 
 BASE_KEY = "base_model_name_or_path"
@@ -26,7 +26,8 @@ def read_base(adapter: Path, *, download: bool = True) -> str:
     base, revision = str(config.get(BASE_KEY) or ""), str(config.get("revision") or "main")
     if Path(base).name == BASE_MODEL and Path(base).is_absolute():  # its run may have moved
         copies = (run / BASE_MODEL for run in adapter.resolve().parents if is_run(run))
-        return str(next(filter(Path.is_dir, copies), base))
+        # A run that trains an adapter on has that adapter there, and not its base.
+        return str(next((copy for copy in copies if copy.is_dir() and not is_adapter(copy)), base))
     model = HubModel(base, revision)
     if revision == "main" or not HUB_SPEC.fullmatch(str(model)) or Path(base).is_dir():
         return base

@@ -28,6 +28,7 @@ from pz_agents.models.files.folders import (
     FORMAT_FILE,
     has_tokenizer,
 )
+from pz_agents.models.files.four_bit import write_4bit_mark
 
 _TOKENIZER_FILES = (
     *("tokenizer", "vocab.", "merges.", "special_tokens_map.", "added_tokens.", "chat_template."),
@@ -151,6 +152,8 @@ class Origin:
             config.write_bytes(text if rounds else _name_float32(text))
         elif (folder / ADAPTER_CONFIG).is_file():
             make_portable(folder, "CAUSAL_LM" if network.can_generate() else "SEQ_CLS")
+            if getattr(network, "is_loaded_in_4bit", False):
+                write_4bit_mark(folder)
         for file in files if rounds else ():
             self._retype(file, usual, rng)
         index = folder / SAFE_WEIGHTS_INDEX_NAME

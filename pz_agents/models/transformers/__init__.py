@@ -53,7 +53,8 @@ from pz_agents.models.weights.adapters import (
 )
 from pz_agents.models.weights.loading import read_tokenizer
 from pz_agents.models.weights.mapped import MappedNetwork, map_network
-from pz_agents.models.weights.reading import TAKES, read_network
+from pz_agents.models.weights.quantized import has_4bit_layers
+from pz_agents.models.weights.reading import TAKES, load_adapter, read_network
 from pz_agents.models.weights.stamps import stamp_network
 from pz_agents.types import Ids, LogProbs
 from pz_envs.files import check_output
@@ -102,6 +103,7 @@ class TransformersModel(ConstrainingModel):
             bfloat16. CPU weights are float32, or stay 16-bit while a large model only plays.
         name: what a table shows; None takes the folder's name, or that of the run it is of.
         template_arguments: variables of the chat template, such as ``enable_thinking``.
+        load_in_4bit: quantize the linear layers with bitsandbytes.
 
     Attributes:
         chat: the tokenizer.
@@ -131,6 +133,7 @@ class TransformersModel(ConstrainingModel):
         device: str | None = None,
         name: str | None = None,
         template_arguments: Mapping[str, Any] | None = None,
+        load_in_4bit: bool = False,
     ) -> None:
         folder = Path(folder)
         target = torch.device(device) if device and device != HOST else default_device()
@@ -140,7 +143,7 @@ class TransformersModel(ConstrainingModel):
         self.autocast: torch.dtype | None = None
         chat = read_tokenizer(folder, template_arguments)
         self._may_compile = _cpu.is_enabled()
-        network = self._load_network(folder, target)
+        network = self._load_network(folder, target, load_in_4bit)
         self.origin = Origin(folder)
         self.origin.keep_arguments(chat.template.arguments)
         if chat.replacement:
@@ -156,11 +159,11 @@ class TransformersModel(ConstrainingModel):
         self.vocabulary = vocabulary_of(network)
         self._refuse_unfit(network, folder)
 
-    def _load_network(self, folder: Path, target: torch.device) -> Any:
+    def _load_network(self, folder: Path, target: torch.device, in_4bit: bool) -> Any:
         """Load and return the network that plays, in 16 bits where that saves a CPU's memory."""
-        mapped = map_network(folder) if target.type == "cpu" else None
+        mapped = map_network(folder) if target.type == "cpu" and not in_4bit else None
         if mapped is None:
-            self.network = read_network(folder, self._dtype).to(self._device)
+            self.network = read_network(folder, self._dtype, self._device, load_in_4bit=in_4bit)
             return self.network
         is_compiled = self._may_compile and _cpu.is_supported(mapped.network, any_type=True)
         if _cpu.is_switched_off() or (is_compiled and not mapped.is_exact):
@@ -242,12 +245,18 @@ class TransformersModel(ConstrainingModel):
         """Load a folder's weights in place; see ``LanguageModel``.
 
         An adapter is added to the weights it belongs to, unless this model carries one as well.
+        A 4-bit model takes only adapters, and keeps them apart.
         """
         if not any((Path(source) / name).is_file() for name in ("config.json", ADAPTER_CONFIG)):
             raise ModelError(f"No weights in {source}: save_pretrained writes config.json there")
+        if has_4bit_layers(self._player):
+            load_adapter(self.network, Path(source))
+            return self._advance_version()
         network = read_network(Path(source), self._dtype)
         if self._mapped is not None:
             self._mapped.ignore_changes()
+        if has_4bit_layers(network):
+            raise ModelError(f"{source} is for 4-bit weights. Load it as a model of its own")
         carries = has_adapter(self.network)
         return self.load_state(network.state_dict() if carries else merged_state(network))
 
@@ -280,6 +289,9 @@ class TransformersModel(ConstrainingModel):
         check_state(self.name, shapes, state)
         untie_differing(self.network, state)
         self.network.load_state_dict(state)
+        return self._advance_version()
+
+    def _advance_version(self) -> int:
         self.clear_caches()  # a run that starts again uses versions twice
         self.version += 1
         return self.version

@@ -33,11 +33,12 @@ from transformers import AutoConfig, AutoModelForCausalLM, GenerationConfig
 
 from pz_agents._interleave import let_others_run
 from pz_agents.config import Settings
-from pz_agents.errors import EngineMissing, EngineStartError, ModelError
+from pz_agents.errors import EngineMissing, EngineStartError, ModelError, WrongModelError
 from pz_agents.models import load_model, merge_adapter, model_folder, name_model, parse_name
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.template_arguments import split_arguments
 from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
+from pz_agents.models.files.four_bit import asks_for_4bit, has_4bit_mark
 from pz_agents.models.network.architecture import context_of, kv_bytes_per_token
 from pz_agents.models.protocol import (
     Completion,
@@ -167,6 +168,11 @@ class VllmModel(ConstrainingModel):
         name: str | None = None,
         template_arguments: Mapping[str, Any] | None = None,
     ) -> None:
+        if asks_for_4bit(template_arguments or {}) or has_4bit_mark(folder):
+            raise WrongModelError(
+                f"{name or folder} is loaded in 4 bits, which pz does not do with vLLM. Leave "
+                "`vllm:` out, or set engines=0"
+            )
         chat = read_tokenizer(folder, template_arguments)
         name = name or folder_label(folder.resolve())
         rank = _served_rank(folder)

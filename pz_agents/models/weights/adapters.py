@@ -19,6 +19,7 @@ from transformers.pytorch_utils import Conv1D
 
 from pz_agents.errors import ModelError
 from pz_agents.models.network.architecture import FAILURES
+from pz_agents.models.weights.quantized import has_4bit_layers, import_bitsandbytes, is_4bit_layer
 from pz_envs.errors import require
 
 SCALE = 2
@@ -28,8 +29,16 @@ _NAME = "default"
 _TRAINED = ("lora_", ".modules_to_save.", ".trainable_tokens_delta.")
 
 
+def import_peft() -> Any:
+    """Return peft; raises a ``ConfigError`` if it is not installed."""
+    import_bitsandbytes(required=False)  # peft imports it for every adapter
+    return require("peft", "pz-agents[train]")
+
+
 def add_adapter(network: Any, rank: int | Mapping[str, Any], seed: int) -> None:
     """Add an adapter of ``rank`` to a transformers ``network``; nothing else is trained then.
+
+    A 4-bit network keeps an adapter that it has, which is then trained on.
 
     Args:
         network: changed in place.
@@ -38,31 +47,52 @@ def add_adapter(network: Any, rank: int | Mapping[str, Any], seed: int) -> None:
 
     Raises:
         ConfigError: peft is not installed.
+        ModelError: the adapter that is trained on has another rank.
     """
-    peft = require("peft", "pz-agents[train]")
+    peft = import_peft()
     usual = {"r": rank, "lora_alpha": SCALE * rank} if isinstance(rank, int) else rank
     given: dict[str, Any] = dict(usual)
-    if given.get("target_modules", "all-linear") == "all-linear":
-        given["target_modules"] = linear_layers(network)
-    config = peft.LoraConfig(**given)
-    with torch.random.fork_rng():
-        torch.manual_seed(seed)
-        network.add_adapter(config, adapter_name=_NAME)
+    if has_adapter(network) and has_4bit_layers(network):
+        _check_rank(network.peft_config[_NAME], given.get("r", peft.LoraConfig.r))
+    else:
+        if given.get("target_modules", "all-linear") == "all-linear":
+            given["target_modules"] = linear_layers(network)
+        with torch.random.fork_rng():
+            torch.manual_seed(seed)
+            network.add_adapter(peft.LoraConfig(**given), adapter_name=_NAME)
     for name, parameter in network.named_parameters():
         parameter.requires_grad_(any(part in name for part in _TRAINED))
         if parameter.requires_grad:
             parameter.data = parameter.data.float()
 
 
+def _check_rank(config: Any, rank: int) -> None:
+    cause = "An adapter cannot be merged into 4-bit weights, so a run trains it on"
+    if config.peft_type != "LORA":
+        raise ModelError(f"{cause}. pz trains only LoRA, and this is {config.peft_type.value}")
+    if config.r != rank:
+        raise ModelError(f"{cause}. `lora_rank` is {rank}; set it to the adapter's, {config.r}")
+
+
 def keep_adapter_apart(model: Any, rank: int | Mapping[str, Any]) -> None:
     """Prepare a model that samples, so that ``load_weights`` does not merge adapters of ``rank``.
 
-    Adding an adapter to weights in bfloat16 rounds its small updates away. Weights in float32 go on
-    merging, which samples faster. Nothing happens with rank 0, or to a model without a ``network``.
+    Adding an adapter to weights in bfloat16 or 4 bits rounds its small updates away. Weights in
+    float32 go on merging, which samples faster. Nothing happens with rank 0, or to a model without
+    a ``network``.
     """
     network = getattr(model, "network", None) if rank else None
-    if network is not None and network.dtype != torch.float32 and not has_adapter(network):
+    if network is None or has_adapter(network):
+        return
+    if network.dtype != torch.float32 or has_4bit_layers(network):
         add_adapter(network, rank, seed=0)
+
+
+def copy_adapted(network: Any) -> Any:
+    """Return a frozen copy of ``network`` with its own adapter; it shares all other weights."""
+    named = network.named_parameters()
+    shared = {id(w): w for name, w in named if not any(part in name for part in _TRAINED)}
+    return copy.deepcopy(network, shared).requires_grad_(False)
 
 
 def linear_layers(network: Any) -> list[str]:
@@ -98,6 +128,8 @@ def linear_layers(network: Any) -> list[str]:
 def _gives_a_product(module: Any) -> bool:
     if not isinstance(module, torch.nn.Linear | Conv1D):
         return False
+    if is_4bit_layer(module):
+        return True
     width = module.weight.shape[0 if isinstance(module, Conv1D) else 1]
     try:
         return isinstance(module(module.weight.new_zeros(1, width)), Tensor)

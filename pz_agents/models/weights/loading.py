@@ -8,6 +8,7 @@ from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models._specs import model_folder
 from pz_agents.models.chat.template_arguments import read_arguments, split_arguments
 from pz_agents.models.chat.tokenizer import ChatTokenizer
+from pz_agents.models.files import four_bit
 from pz_agents.models.files.adapter_base import read_base
 from pz_agents.models.files.folders import ADAPTER_CONFIG, has_tokenizer, is_adapter
 
@@ -41,8 +42,9 @@ def load_tokenizer(spec: str) -> LoadedTokenizer:
 
 def read_tokenizer(folder: Path, arguments: Mapping[str, Any] | None = None) -> ChatTokenizer:
     """Return the tokenizer in ``folder``; for an adapter without one, that of its base model."""
+    arguments = {key: value for key, value in (arguments or {}).items() if key != four_bit.ARGUMENT}
     if is_adapter(folder) and not has_tokenizer(folder):
-        arguments = {**read_arguments(folder), **(arguments or {})}
+        arguments = {**read_arguments(folder), **arguments}
         return ChatTokenizer(base_folder(folder, weights=False), arguments)
     return ChatTokenizer(folder, arguments)
 

@@ -16,6 +16,7 @@ import torch
 from pz_agents.errors import ModelError
 from pz_agents.models._cpu import is_enabled, is_supported
 from pz_agents.models.files.folders import read_config
+from pz_agents.models.files.four_bit import has_4bit_mark
 from pz_agents.models.network.architecture import FAILURES, KNOWN_TYPES
 from pz_agents.models.network.float32 import HALF_TYPES
 from pz_agents.models.weights.loading import base_folder
@@ -105,7 +106,8 @@ def map_network(folder: Path) -> MappedNetwork | None:
     except (*FAILURES, OSError, OverflowError):
         return None  # transformers reads other types, and explains damaged files
     tensors = dict(listed)
-    if "quantization_config" in config or dtype not in HALF_TYPES or len(tensors) < len(listed):
+    is_quantized = "quantization_config" in config or has_4bit_mark(folder)
+    if is_quantized or dtype not in HALF_TYPES or len(tensors) < len(listed):
         return None
     network = read_network(folder, dtype)
     weights = dict(network.named_parameters())

@@ -17,9 +17,16 @@ from transformers import AutoConfig, AutoModelForCausalLM
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import ADAPTER_CONFIG, bundled_name, is_adapter, read_config
+from pz_agents.models.files.four_bit import ARGUMENT, has_4bit_mark, is_4bit_config
 from pz_agents.models.network.architecture import FAILURES, vocabulary_of
+from pz_agents.models.weights.adapters import check_state, has_adapter, import_peft
 from pz_agents.models.weights.loading import base_folder
-from pz_envs.errors import require
+from pz_agents.models.weights.quantized import (
+    has_4bit_layers,
+    import_bitsandbytes,
+    make_4bit_config,
+    prepare_4bit_network,
+)
 
 TAKES = "Use a causal language model: one that save_pretrained wrote as AutoModelForCausalLM"
 """The advice at the end of an error about a folder's weights."""
@@ -28,26 +35,64 @@ _PLAIN_TENSOR = re.compile(r"(?!.*(?:lm_head|embed_out)\.).*\.lora_[AB]\.weight"
 _NEEDS_WRAPPER = ("XLORA", "POLY", "ADAPTION_PROMPT")
 
 
-def read_network(folder: Path, dtype: torch.dtype | None = None) -> Any:
+def read_network(
+    folder: Path,
+    dtype: torch.dtype | None = None,
+    device: torch.device | str = "cpu",
+    *,
+    load_in_4bit: bool = False,
+) -> Any:
     """Return the network in ``folder``; an adapter is on it, but not merged.
 
     Args:
         folder: what ``save_pretrained`` wrote.
         dtype: of the weights; None keeps that of the files.
+        device: where the network is to be.
+        load_in_4bit: quantize the linear layers, also if the folder does not ask for it.
 
     Raises:
+        ConfigError: it needs peft or bitsandbytes, which is not installed.
         ModelError: the folder holds no causal language model, or an adapter that pz cannot use.
     """
     folder = folder.resolve()
-    if not is_adapter(folder):
-        return _read_with_transformers(folder, dtype)
-    require("peft", "pz-agents[train]")
+    if is_adapter(folder):
+        import_peft()
     base = base_folder(folder)
+    config = read_config(base / "config.json") if (base / "config.json").is_file() else {}
+    load_in_4bit = load_in_4bit or has_4bit_mark(folder) or is_4bit_config(config)
+    if not is_adapter(folder):
+        if load_in_4bit:
+            return _read_in_4bit(folder, config, dtype, device)
+        return _read_with_transformers(folder, dtype).to(device)
     # transformers would look on the hub for a base that has a name, or has moved.
     stored = read_config(folder / ADAPTER_CONFIG)["base_model_name_or_path"]
-    if is_plain_lora(folder) and Path(stored) == base and bundled_name(stored) is None:
-        return _read_with_transformers(folder, dtype)
-    return _add_with_peft(read_network(base, dtype), folder)
+    is_in_place = Path(stored) == base and bundled_name(stored) is None
+    if is_plain_lora(folder) and is_in_place and not load_in_4bit:
+        return _read_with_transformers(folder, dtype).to(device)
+    network = read_network(base, dtype, device, load_in_4bit=load_in_4bit)
+    return _add_with_peft(network, folder)
+
+
+def load_adapter(network: Any, folder: Path) -> None:
+    """Give ``network`` the adapter in ``folder``, in place; its own weights are not read again.
+
+    Raises:
+        ModelError: the folder holds no adapter, or one of other sizes than the network carries.
+    """
+    if not is_adapter(folder):
+        raise ModelError(
+            f"{folder} holds whole weights, and a 4-bit model takes only an adapter. Load them as "
+            "a model of their own"
+        )
+    peft = import_peft()
+    if not has_adapter(network):
+        _add_with_peft(network, folder)
+        return
+    saved = peft.load_peft_weights(str(folder), device="cpu")
+    state = {name.removeprefix("base_model.model."): tensor for name, tensor in saved.items()}
+    shapes = {name: tensor.shape for name, tensor in network.get_adapter_state_dict().items()}
+    check_state("the adapter", shapes, state)
+    peft.set_peft_model_state_dict(network, state)
 
 
 def is_plain_lora(folder: Path) -> bool:
@@ -62,11 +107,32 @@ def is_plain_lora(folder: Path) -> bool:
     )
 
 
-def _read_with_transformers(folder: Path, dtype: torch.dtype | None) -> Any:
+def _read_in_4bit(
+    folder: Path, config: dict[str, Any], dtype: torch.dtype | None, device: torch.device | str
+) -> Any:
+    """Return a whole model in 4 bits. Each matrix is quantized as it is read, on ``device``."""
+    import_bitsandbytes()
+    options: dict[str, Any] = {"device_map": {"": device}}
+    if not config.get("quantization_config"):
+        options["quantization_config"] = make_4bit_config()
+    elif not is_4bit_config(config):
+        raise ModelError(f"{folder} is quantized already, in another way. Leave `{ARGUMENT}` out")
+    network = _read_with_transformers(folder, dtype, **options)
+    if not has_4bit_layers(network):
+        raise ModelError(f"{folder} has no linear layers to quantize. Leave `{ARGUMENT}` out")
+    prepare_4bit_network(network, dtype or network.dtype)
+    return network
+
+
+def _read_with_transformers(folder: Path, dtype: torch.dtype | None, **options: Any) -> Any:
     try:
         with without_progress_bars():
             network, report = AutoModelForCausalLM.from_pretrained(
-                folder, dtype=dtype or "auto", output_loading_info=True, use_kernels=False
+                folder,
+                dtype=dtype or "auto",
+                output_loading_info=True,
+                use_kernels=False,
+                **options,
             )  # else transformers, since 5.25, may replace layers by code from the hub
         two_parts = not is_adapter(folder) and AutoConfig.from_pretrained(folder).is_encoder_decoder
     except (OSError, ValueError, RuntimeError, ImportError, SafetensorError) as error:
@@ -88,7 +154,7 @@ def _read_with_transformers(folder: Path, dtype: torch.dtype | None) -> Any:
 
 def _add_with_peft(network: Any, folder: Path) -> Any:
     """Return ``network`` with the adapter in ``folder``, as peft would run it."""
-    import peft
+    peft = import_peft()
 
     try:
         config = peft.PeftConfig.from_pretrained(str(folder))

@@ -10,7 +10,7 @@ from pz_agents.methods import TEXT_PRIORZERO, list_preset_names
 from pz_agents.settings.draft import Draft, Rule
 from pz_agents.settings.model_facts import is_large
 from pz_agents.settings.presets import NONE
-from pz_agents.settings.rules import gpus, one_card, policy, search, tasks
+from pz_agents.settings.rules import four_bit, gpus, one_card, policy, search, tasks
 
 _LISTS = (tasks.adventure_lists, tasks.command_lists)
 
@@ -18,6 +18,7 @@ _LISTS = (tasks.adventure_lists, tasks.command_lists)
 def list_rules(run: Draft) -> Iterator[Rule]:
     """Yield the rules for a run. Each is applied before the next is chosen."""
     trainer, presets = run.kind.own_algorithm, list_preset_names({"preset": run["preset"]})
+    yield four_bit.qlora
     if "paper" in presets and (NONE in presets or run["variant"] == "plain"):
         yield tasks.paper_turns
     if NONE in presets:  # only what the starting model and the named presets imply
