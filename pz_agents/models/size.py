@@ -22,7 +22,9 @@ _RATES = ((3e9, 1e-5), (1e9, 2e-5), (3e8, 5e-5))
 
 _REINFORCEMENT_RATES = ((1e9, 1e-6), (3e8, 1e-5), (1e7, 3e-5), (0.0, 2e-4))
 
-_ADAPTER_RATE = 1e-4
+ADAPTER_RATE = 1e-4
+"""The learning rate of LoRA, in the rules and in the presets."""
+
 _SIZE_IN_NAME = re.compile(r"(?<![a-z\d.])(?:\d+x)?(\d+(?:\.\d+)?)([bm])(?![a-z\d])")
 
 
@@ -30,13 +32,13 @@ def imitation_rate(model: str, *, adapter: bool) -> float | None:
     """Return the rate at which a large model imitates; None for a small or unknown one."""
     parameters = _estimate_parameters(model)
     rate = next((rate for least, rate in _RATES if parameters >= least), None)
-    return _ADAPTER_RATE if rate and adapter else rate
+    return ADAPTER_RATE if rate and adapter else rate
 
 
 def reinforcement_rate(parameters: float, *, adapter: bool) -> float:
     """Return a rate at which a model of this size learns from rewards."""
     rate = next(rate for least, rate in _REINFORCEMENT_RATES if parameters >= least)
-    return max(rate, _ADAPTER_RATE) if adapter else rate
+    return max(rate, ADAPTER_RATE) if adapter else rate
 
 
 def count_parameters(model: str) -> float:

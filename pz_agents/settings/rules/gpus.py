@@ -10,7 +10,7 @@ from typing import Any
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.errors import WrongModelError
 from pz_agents.models import model_folder
-from pz_agents.models.size import LARGE_MODEL, count_parameters
+from pz_agents.models.size import ADAPTER_RATE, LARGE_MODEL, count_parameters
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.prompting.conversation import NATIVE
 from pz_agents.runtime._gpus import Machine, describe_gpus
@@ -81,8 +81,9 @@ def study_recipe(run: Draft) -> None:
         run.fill("PPO has a critic, and plays each task once", group_size=1, **batch)
     if game:
         _fill_groups(run, "the R3L study", groups)
-        study["steps"] = game["steps"]
     run.fill(_AS_IN_STUDY, **study)
+    if game:
+        _fill_steps(run, game["steps"])
 
     is_untrained = suits_native(run.model) and run.play_record == PlayRecord()
     has_own_format = run["agent"] != "zeroshot" or run["reward_function"] or run.peek("choose")
@@ -101,12 +102,30 @@ def study_recipe(run: Draft) -> None:
     run.fill(_AS_IN_STUDY, **game | {"template": template, "choose": False})
 
 
+def _fill_steps(run: Draft, steps: int) -> None:
+    """A run takes the study's steps. With another batch, their reason states its own budget."""
+    episodes = steps * int(run["groups_per_step"]) * int(run["group_size"])
+    published, reason = count_study_episodes(run["env"]), _AS_IN_STUDY
+    if episodes != published:
+        reason = f"the R3L study's steps, which make {episodes:,} episodes here, not {published:,}"
+    run.fill(reason, steps=steps)
+
+
+def count_study_episodes(env: str) -> int:
+    """Return the training episodes of the R3L study in a game; 0 if it is none of its five."""
+    study, steps = read_preset(_STUDY), _read_game_preset(env).get("steps", 0)
+    return int(steps * study["groups_per_step"] * study["group_size"])
+
+
+def _read_game_preset(env: str) -> dict[str, Any]:
+    name = f"r3l-{catalog.find(env).family}"
+    return read_preset(name) if name in list_names("grpo") else {}
+
+
 def _read_study_game(run: Draft) -> dict[str, Any]:
     """Return the study's budget and limits in the run's game; nothing if it is none of its five."""
-    name = f"r3l-{catalog.find(run['env']).family}"
-    if len(run.games) != 1 or name not in list_names("grpo"):
+    if len(run.games) != 1 or not (game := _read_game_preset(run["env"])):
         return {}
-    game = read_preset(name)
     del game["env"]
     rules = game.pop("env_kwargs")
     if "tries" in rules:
@@ -153,9 +172,10 @@ def fit_memory(run: Draft) -> None:
         adapter = for_learner(run, lora_rank=read_preset("gpu-lora")["lora_rank"])
         run.fill("all weights may not fit these GPUs", **adapter)
     run.fill("the recipe trains all weights", **whole)
-    has_adapter = run["lora_rank"] or run["language_learner.lora_rank"]
-    rates = read_table("cases", "recipe_rates", "adapter" if has_adapter else "whole")
-    run.fill("the recipe's rate; ten times that for an adapter", **for_learner(run, **rates))
+    rates = read_table("cases", "recipe_rates")
+    if run["lora_rank"] or run["language_learner.lora_rank"]:
+        run.fill("pz's rate for LoRA", **for_learner(run, **dict.fromkeys(rates, ADAPTER_RATE)))
+    run.fill("the recipe's rate", **for_learner(run, **rates))
     if slots and (plan := _plan_run(run.with_values(**slots))):
         most = max(plan.cached_share * slots["slots"], _FEWEST_SLOTS)
         while slots["slots"] > most:

@@ -130,7 +130,7 @@ def test_what_the_user_set_wins_over_the_default():
     assert (run.max_new_tokens, run.learning_rate, run.warmup_updates) == (8, 2e-4, 5)
 
 
-@pytest.mark.parametrize(("gigabytes", "rank", "rate"), [(80, 32, 1e-5)])
+@pytest.mark.parametrize(("gigabytes", "rank", "rate"), [(80, 32, 1e-4)])
 def test_default_fits_a_large_model_to_the_gpu(gigabytes, rank, rate):
     run = automatic(model="lab/chat-1.5b", preset_gpus=f"1x{gigabytes}")
     assert (run.lora_rank, run.learning_rate, run.choose, run.steps) == (rank, rate, False, 200)

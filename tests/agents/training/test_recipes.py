@@ -4,7 +4,7 @@ import itertools
 import json
 
 import pytest
-from stored_samples import store_run
+from stored_samples import store_config, store_run
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
@@ -130,6 +130,24 @@ def test_why_says_that_fewer_cards_take_a_share_of_the_batch(method, groups):
     assert (node.groups_per_step, half.groups_per_step) == (groups, groups // 2)
     assert node.origin_of("groups_per_step").reason.startswith("as in ")
     assert half.origin_of("groups_per_step").reason.startswith(f"4/8 of the {groups} groups")
+
+
+def test_why_states_the_episodes_that_one_card_plays():
+    assert build("grpo").origin_of("steps").reason == "as in the R3L study"
+    reason = build("grpo", gpus="1x80").origin_of("steps").reason
+    assert f"{740 * 12 * 8:,} episodes here, not {740 * 96 * 8:,}" in reason
+
+
+@pytest.mark.parametrize("preset", ["recommended", "gpu-lora", "gpu-16gb", "gpu-8gb"])
+@pytest.mark.parametrize("gpus", ["cpu", "1x24", "8x80"])
+def test_lora_has_one_rate(preset, gpus):
+    assert build("grpo", LINE, gpus=gpus, preset=preset, lora_rank=32).learning_rate == 1e-4
+
+
+def test_stored_run_keeps_an_earlier_rate_of_lora(tmp_path):
+    began = build("grpo", gpus="1x24")
+    store_config(tmp_path, began.resolved() | {"learning_rate": 1e-5})
+    assert build("grpo", gpus="1x24", folder=tmp_path).learning_rate == 1e-5
 
 
 @pytest.mark.parametrize("gpus", ["1x24", "1x80", "8x80"])
