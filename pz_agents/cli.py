@@ -294,8 +294,9 @@ def _train_with_progress(settings: Any, out: Path, mode: str, resume: str) -> No
 
 @app.command(
     **_help(
-        "Print the memory that a training run takes.",
+        "Print the memory, the work and the cost of a run.",
         "plan --preset study,qwen2.5-7b,8x80gb-7b --env pz/ALFWorld-v0 --gpus 8x80",
+        "plan --preset countdown,qwen2.5-1.5b --gpus 1x80 --usd-per-hour 2.5",
     )
 )
 def plan(
@@ -333,14 +334,19 @@ def plan(
     cpus: Annotated[
         int | None, typer.Option(min=1, help="Rehearse for a Ray with so many CPUs.")
     ] = None,
+    usd_per_hour: Annotated[
+        float | None, typer.Option(help="The price of the whole machine; hours become dollars.")
+    ] = None,
     max_usd: MaxUsdOption = None,
     prices: PricesOption = None,
 ) -> None:
-    """Print the memory that a training run takes; nothing is loaded.
+    """Print the memory, the episodes and the tokens of a training run; no weights are loaded.
 
+    Hours are printed for each card whose rates `pz-agents doctor speed` has measured.
     Settings are given as to `train`. Exit status 2: `train` would refuse them, the run does not
     fit, or its rehearsal found a problem.
     """
+    from pz_agents.commands.plan_work import check_price, describe_work
     from pz_agents.commands.start_check import check_start
     from pz_agents.commands.train_options import choose_settings
     from pz_agents.commands.train_start import check_limit
@@ -350,6 +356,7 @@ def plan(
     from pz_agents.settings.report import list_ignored
     from pz_envs.errors import ConfigError
 
+    check_price(usd_per_hour)
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
     assignments = [f"preset_gpus={gpus}", *settings] if gpus else settings
     chosen, _ = choose_settings({**context.params, "settings": assignments}, out, from_run)
@@ -383,6 +390,7 @@ def plan(
         print(f"Presets that fit: {', '.join(fitting) or 'none'}")
     check_start(placed, here=False)
     memory.check_plan(planned)
+    print("", *describe_work(planned, tokenizer, usd_per_hour), sep="\n")
 
 
 @app.command(

@@ -19,6 +19,9 @@ Contenders. All train every weight, with one update a step and a KL to the initi
 TRL repeats the tasks and the reply lengths of the first pz that ran. The reward is a hash of the
 reply. Each contender has the card alone, in a fresh process; the next one imports meanwhile.
 
+The rates of pz and pz-vllm are recorded in pz's cache, unless --set changes them. From these,
+`pz-agents plan` calculates hours.
+
 Columns, in wall seconds. From `sample` on, they are medians of the steps after the warm-up:
   import, load   start-up until the first step begins. TRL pays it once for all works
   first          the first step, which is the warm-up and compiles
@@ -183,6 +186,26 @@ class Table:
         )
         return "".join(cells)
 
+    def record_rates(self, contender: str, work: Work) -> None:
+        """Record the rates of pz's steps after the warm-up, for `pz-agents plan`."""
+        from pz_agents.llm_rl.rates import Rates, record_rates
+
+        setup, steps = self._setup, self.results[contender, work.name].steps[1:]
+        episodes = [episode for step in steps for episode in step.episodes]
+        sampled = sum(sum(episode.replies) for episode in episodes)
+        learned = sum(episode.length for episode in episodes)
+        rates = Rates(
+            card=setup.device,
+            gpu_bytes=setup.gpu_bytes,
+            parameters=setup.parameters,
+            sampler="vLLM" if "vllm" in contender else "pz",
+            source=f"gpu_step.py's {work.name}",
+            replies=work.groups * work.group_size,
+            sampling=sampled / sum(step.sampling for step in steps),
+            learning=learned / sum(step.learning for step in steps),
+        )
+        record_rates(rates)
+
     def list_played(self, works: Sequence[Work]) -> dict[str, list[Any]]:
         """Return, by work, the episodes of each step of the first pz that has played it."""
         played: dict[str, list[Any]] = {}
@@ -204,6 +227,8 @@ def run_job(worker: Worker, job: Job, table: Table, timeout: float) -> bool:
                 print(message, flush=True)
             elif len(table.add_step(worker, message).steps) == job.steps:
                 print(table.format_row(job.contender, message.work), flush=True)
+                if job.contender.startswith("pz") and not job.settings:
+                    table.record_rates(job.contender, job.works[0])
     except (TimeoutError, EOFError) as error:
         lines = worker.log.read_text("utf-8", "replace").splitlines() if worker.log.exists() else []
         print(f"{job.contender} has failed: {error}. The end of {worker.log}:")

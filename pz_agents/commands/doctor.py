@@ -36,6 +36,7 @@ GPU_PARTS = {
     "weights": (f"{_LANGUAGE}:train_whole_weights", "trl"),
     "adapter": (f"{_LANGUAGE}:train_adapter", "trl"),
     "learner": (f"{_LANGUAGE}:measure_learner", "trl"),
+    "speed": (f"{_LANGUAGE}:measure_speed", "trl"),
     "backends": (f"{_LANGUAGE}:compare_backends", "trl"),
     "trl-backend": (f"{_LANGUAGE}:train_trl_backend", "trl"),
     "trl-script": (f"{_LANGUAGE}:train_by_trl", "trl"),

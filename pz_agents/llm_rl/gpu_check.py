@@ -22,6 +22,7 @@ from pz_agents.learner.memory import Machine, Shape, plan_memory, shape_of, size
 from pz_agents.learner.micro_batch import log_probs_of, micro_batch
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.modes import train_both
+from pz_agents.llm_rl.rates import Rates, record_rates
 from pz_agents.models import GenerateRequest, _gpu, load_model, tiny_folder, vllm
 from pz_agents.models._trie_scores import Arithmetic
 from pz_agents.models.chat.tokenizer import without_progress_bars
@@ -41,6 +42,7 @@ MOST_GAP = 1.0
 
 _MOST_GRADIENT_ERROR = 0.1  # relative; bfloat16 gives a few percent
 _ROWS, _ROW_TOKENS, _TIMED_UPDATES = 8, 512, 3
+_REPLIES, _PROMPT_TOKENS = 96, 256  # as many replies as a step of the recipe has on one card
 
 _RUN: dict[str, Any] = {
     "env": "pz/NumberLine-v0",
@@ -185,6 +187,45 @@ def measure_learner(folder: Path) -> str:
     if not error < _MOST_GRADIENT_ERROR:
         raise InfraError(f"{text}, which is more than rounding")
     return text
+
+
+def measure_speed(folder: Path) -> str:
+    """Time pz's sampler and learner, and record their rates for ``plan``."""
+    model, machine = build_model(folder), Machine.here()
+    parameters, sampler = shape_of(model).parameters, load_model(model)
+    reply_tokens = 128 if shape_of(model).width > _SMALL.width else 8
+    _time_replies(sampler, reply_tokens, seed=0)  # compiles, and captures graphs
+    sampling = _time_replies(sampler, reply_tokens, seed=1)
+    del sampler
+    gc.collect()
+    learner = _make_learner(model)
+    _time_updates(learner, [_ROW_TOKENS, _ROW_TOKENS - 7])  # compiles, also for other lengths
+    learning = _time_updates(learner, [_ROW_TOKENS] * _TIMED_UPDATES)
+    rates = Rates(
+        card=torch.cuda.get_device_name() if machine.gpus else "",
+        gpu_bytes=machine.gpu_bytes,
+        parameters=parameters,
+        sampler="pz",
+        source="doctor",
+        replies=_REPLIES,
+        sampling=sampling,
+        learning=learning,
+    )
+    record_rates(rates)
+    return (
+        f"{parameters:,} parameters sample {sampling:,.0f} tokens a second in {_REPLIES} replies, "
+        f"and learn from {learning:,.0f}. `pz-agents plan` now has these rates"
+    )
+
+
+def _time_replies(sampler: Any, tokens: int, seed: int) -> float:
+    """Return the tokens a second of replies to random prompts, each of which a group shares."""
+    rng, vocabulary = np.random.default_rng(seed), sampler.network.config.vocab_size
+    prompts = rng.integers(vocabulary, size=(_REPLIES // 8, _PROMPT_TOKENS), dtype=np.int32)
+    requests = [GenerateRequest(prompts[n // 8], tokens, seed=n) for n in range(_REPLIES)]
+    began = time.perf_counter()
+    replies = sampler.generate(requests)
+    return sum(len(reply.token_ids) for reply in replies) / (time.perf_counter() - began)
 
 
 def read_last_step(folder: Path) -> dict[str, Any]:

@@ -93,7 +93,7 @@ class Rehearser:
         if training.runtime != "local":
             rehearsal = replace(rehearsal, ray_cpus=sum(count_cpus(training, ranks).values()))
         rehearsal = rehearsal.add(*self._check_runtime(training, machine, ranks))
-        if _is_unbuilt(training.model):
+        if is_unbuilt(training.model):
             return rehearsal
         try:
             plan = plan_memory(settings, machine, rehearsal.most_tokens)
@@ -154,7 +154,7 @@ class Rehearser:
 
     def find_stand_in(self, name: str) -> tuple[StandIn | None, str, list[Problem | str]]:
         """Return the stand-in for a model if there is one, whose tokenizer it has, and remarks."""
-        if _is_unbuilt(name):
+        if is_unbuilt(name):
             return None, "", [f"{name} is not built yet, so its prompts are not rehearsed"]
         remark: Problem | str = f"{name} has no tokenizer here. To count tokens, add --tokenizer"
         if name.removeprefix("vllm:").partition(":")[0] not in KINDS:
@@ -257,7 +257,7 @@ class Rehearser:
             yield Problem(f"Ray cannot place all processes: {shortage}", FEWER_CPUS + other)
 
 
-def _is_unbuilt(model: str) -> bool:
+def is_unbuilt(model: str) -> bool:
     """Return whether reading the model's files would first train it from its recipe."""
     recipe = find_recipe_model(model)
     return recipe is not None and not recipe.folder.is_dir()

@@ -132,7 +132,8 @@ class StandIn(ConstrainingModel):
 class CuedAgent:
     """Asks ``agent`` about one turn at a time, after giving ``model`` the move of that turn.
 
-    ``form`` is one of ``REPLY_FORMS``.
+    ``form`` is one of ``REPLY_FORMS``. Without ``pads``, no reply has a thought. ``tags``
+    collects the reply tags of the games that it has played.
     """
 
     _wraps = "_agent"
@@ -144,9 +145,13 @@ class CuedAgent:
         template: Template,
         is_free: bool,
         form: str = REPLY_FORMS[0],
+        *,
+        pads: bool = True,
     ) -> None:
         self._form = form
+        self._thinks = pads and template.by_family and form == REPLY_FORMS[0]
         self.roles: dict[str, Role] = {}
+        self.tags: set[str] = set()
         self.reset_options = {"expert": True}
         self._agent, self._model, self._template, self._is_free = agent, model, template, is_free
         self._random = load_agent("random")
@@ -157,7 +162,7 @@ class CuedAgent:
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         """Return the agent's actions."""
         actions: list[Action] = []
-        self._model.thinks = self._template.by_family and self._form == REPLY_FORMS[0]
+        self._model.thinks = self._thinks
         try:
             for turn in turns:
                 self._model.cue = self._write_move(turn)
@@ -178,6 +183,7 @@ class CuedAgent:
             (move,) = self._random.act([turn])
             command = move if isinstance(move, str) else move.text
         commands = turn.info.get("admissible_commands") or ()
+        self.tags.add(reply_tag(turn))
         reply = write_command(self._template, command, reply_tag(turn), commands)
         solution = getattr(env, "solution", None) if is_expert else None
         return self._form.format(reply=reply, command=command, solution=solution or command)

@@ -401,7 +401,8 @@ def test_plan_prints_what_the_docs_show_and_its_advice_can_be_pasted(run):
     words = ["plan", "--gpus", "8x80", "--preset"]
     shown = run(*words, "study,alfworld,qwen2.5-7b,8x80gb-7b", "--set", "options.beta=0.01")
     assert shown.returncode == 0
-    assert f"options.beta=0.01\n{shown.stdout}```" in page
+    memory, work = shown.stdout.split("\n\n")  # the tokens depend on the data that is installed
+    assert f"options.beta=0.01\n{memory}\n\n{work.splitlines()[0]}\n" in page
     words += ["none,study,alfworld,qwen2.5-7b", "--set", "max_new_tokens=512"]  # on one card
     refused = run(*words)
     assert refused.returncode == 2

@@ -40,18 +40,22 @@ class Setup:
 
     Attributes:
         device: the card's name; empty without one.
+        gpu_bytes: its memory.
         peak: FLOP/s of a large matrix product, in bfloat16 on a card.
         model: the model's folder.
         unequal_model: the same weights; random ones have more end tokens there.
+        parameters: the number of all weights.
         layer_weights: the number of weights that every token passes.
         head_weights: the number of weights that turn a hidden state into logits.
         attention_width: the width of the queries, summed over the layers.
     """
 
     device: str
+    gpu_bytes: int
     peak: float
     model: Path
     unequal_model: Path
+    parameters: int
     layer_weights: int
     head_weights: int
     attention_width: int
@@ -99,9 +103,11 @@ def prepare(model: str, tokenizer: str, works: Sequence[Work], folder: Path) -> 
     embeddings = network.get_input_embeddings().weight.numel()
     return Setup(
         device=torch.cuda.get_device_name() if torch.cuda.is_available() else "",
+        gpu_bytes=torch.cuda.mem_get_info()[1] if torch.cuda.is_available() else 0,
         peak=measure_peak(),
         model=source,
         unequal_model=unequal_model,
+        parameters=network.num_parameters(),
         layer_weights=network.base_model.num_parameters() - embeddings,
         head_weights=network.get_output_embeddings().weight.numel(),
         attention_width=text.num_hidden_layers * text.num_attention_heads * width,

@@ -27,5 +27,6 @@ from pz_agents.learner.memory.remedies import nearest_fit as nearest_fit
 from pz_agents.learner.memory.shapes import SHAPES as SHAPES
 from pz_agents.learner.memory.shapes import Shape as Shape
 from pz_agents.learner.memory.shapes import shape_of as shape_of
+from pz_agents.learner.memory.text import name_sampler as name_sampler
 from pz_agents.learner.memory.text import plan_text as plan_text
 from pz_agents.runtime._gpus import Machine as Machine

@@ -1,5 +1,6 @@
 """Writes a plan for a terminal."""
 
+import importlib.util
 from collections.abc import Iterator
 
 from pz_agents.learner.memory.footprint import size_text
@@ -26,6 +27,7 @@ def plan_text(plan: Plan) -> str:
     rows.append(("  one checkpoint", plan.checkpoint_bytes))
     rows.append(("disk for experience.db", plan.experience_bytes))
     lines += [f"{name:<32}{size_text(size):>10}" for name, size in rows if size]
+    lines.append(f"Sampler: {_describe_sampler(plan)}.")
     if plan.gpus and plan.fits:
         most = min(plan.longest_row, max(plan.shape.context, plan.row))
         lines.append(
@@ -37,6 +39,22 @@ def plan_text(plan: Plan) -> str:
             lines.append(f"Longer rows are cut. {describe_remedy(plan)}")
         lines += _list_warnings(plan)
     return "\n".join(lines)
+
+
+def name_sampler(plan: Plan) -> str:
+    """Return `vLLM` or `pz`. A machine that is only described is taken to have vLLM."""
+    has_vllm = not plan.machine.host_bytes or importlib.util.find_spec("vllm") is not None
+    return "vLLM" if plan.settings.engines and has_vllm else "pz"
+
+
+def _describe_sampler(plan: Plan) -> str:
+    engines = plan.settings.engines
+    where = f"in {engines} engine{'s' * (engines > 1)}"
+    if name_sampler(plan) == "vLLM":
+        return f"vLLM, {where}; pz's own where vLLM is not installed"
+    if engines:
+        return f"pz's own, {where}, as vLLM is not installed"
+    return f"pz's own, on the {'GPU' if plan.gpus else 'CPU'}"
 
 
 def _list_warnings(plan: Plan) -> Iterator[str]:
