@@ -75,7 +75,11 @@ class Backend:
         asked = await run_in_thread(parse) if is_long else parse()
         asked = replace(asked, requests=tuple(map(session.adjust_request, asked.requests)))
         held = session.hold(asked.requests)
-        sampled = await (asyncio.wrap_future(held) if held else self._generate(asked.requests))
+        requests = [
+            replace(request, goes_on=True) if kind == "chat" else request
+            for request in asked.requests
+        ]
+        sampled = await (asyncio.wrap_future(held) if held else self._generate(requests))
         return await self._deliver(session, exchange, body, asked, sampled)
 
     async def _deliver(

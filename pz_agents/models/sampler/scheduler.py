@@ -29,7 +29,8 @@ _HEADROOM = 256
 """A reply begins when all live ones have room for so many more tokens."""
 
 _RECENT_PROMPTS = 64
-"""The fewest prompts that are kept although no conversation is known to go on from them."""
+"""The fewest texts that are kept although no conversation is known to go on from them. After a
+larger call, two for each of its requests are: so many episodes may be alive."""
 
 _FEWEST_STEPS = 4
 """A decoder takes so many steps at once, or one for each so many tokens that the replies have.
@@ -47,15 +48,18 @@ class _Reading(NamedTuple):
 class Sampler:
     """Samples and scores with a ``runner``, in a KV cache that grows up to ``cache_bytes``.
 
-    Calls from several threads take turns.
+    Calls from several threads take turns. With ``keeps_replies``, the latest replies stay in the
+    cache with their prompts even if no request ``goes_on``. That changes how later calls are
+    rounded, so a CPU, whose runs repeat bit for bit, does without it.
     """
 
-    def __init__(self, runner: Runner, cache_bytes: int) -> None:
-        self.runner = runner
+    def __init__(self, runner: Runner, cache_bytes: int, *, keeps_replies: bool = False) -> None:
+        self.runner, self._keeps_replies = runner, keeps_replies
         self._pool = PagePool(runner.page_tokens, cache_bytes // runner.page_bytes)
         self._waiting: deque[Reply] = deque()
         self._running: list[Reply] = []
         self._recent: deque[Text] = deque()
+        self._most_recent = _RECENT_PROMPTS
         self._lock = threading.Lock()
 
     def clear(self, most_bytes: float = math.inf) -> None:
@@ -63,6 +67,7 @@ class Sampler:
         with self._lock:
             self._pool.clear()
             self._recent.clear()
+            self._most_recent = _RECENT_PROMPTS
             if self._pool.size * self.runner.page_bytes > most_bytes:
                 self.runner.allocate(0)
 
@@ -71,6 +76,7 @@ class Sampler:
         for reply in replies:
             reply.unread = np.asarray(reply.request.prompt_ids, np.int32)
         with self._lock:
+            self._most_recent = max(self._most_recent, 2 * len(replies))
             self._waiting = deque(sorted(replies, key=lambda reply: reply.unread.tobytes()))
             try:
                 self._admit()
@@ -93,6 +99,8 @@ class Sampler:
         for reply in ended:
             if reply.request.goes_on:
                 self._pool.keep(reply.text)
+            elif self._keeps_replies:
+                self._keep_briefly(reply.text)
         if ended:
             self._admit()
         else:
@@ -104,7 +112,7 @@ class Sampler:
         for reply, text in zip(rows, texts, strict=True):
             reply.text = text
             if self._waiting and not reply.tokens:  # others may have the same prompt
-                self._keep_briefly(text, _RECENT_PROMPTS)
+                self._keep_briefly(text)
         return self.runner.sample(states.final, sources, rows)
 
     def _decode(self, decoder: Decoder, steps: int) -> Drawn:
@@ -153,7 +161,7 @@ class Sampler:
             if pool.count_pages(reply.text for reply in running) + need <= pool.capacity:
                 return
             reply = running.pop()
-            self._keep_briefly(reply.text, _RECENT_PROMPTS)
+            self._keep_briefly(reply.text)
             reply.text, reply.unread = EMPTY, np.concatenate([reply.text.ids, reply.unread])
             self._waiting.appendleft(reply)
 
@@ -161,18 +169,17 @@ class Sampler:
         """Yield the log-probs of each request's candidates, and with ``layers`` their states."""
         for group in self._group_requests(requests):
             with self._lock:
-                scored = self._score_group(group, layers, max(2 * len(requests), _RECENT_PROMPTS))
+                self._most_recent = max(self._most_recent, 2 * len(requests))
+                scored = self._score_group(group, layers)
             yield from scored
 
-    def _score_group(
-        self, group: Sequence[ScoreRequest], layers: bool, most_kept: int
-    ) -> list[HiddenStates]:
+    def _score_group(self, group: Sequence[ScoreRequest], layers: bool) -> list[HiddenStates]:
         prompts = [np.asarray(ids, np.int32) for ids, _ in group]
         kept = [*map(self._pool.match, prompts)]
         additions = [ids[len(text.ids) :] for ids, text in zip(prompts, kept, strict=True)]
         texts, ends, sources = self._read(kept, additions, layers=layers)
         for text in texts:
-            self._keep_briefly(text, most_kept)
+            self._keep_briefly(text)
         forest = grow_forest([candidates for _, candidates in group])
         nodes = States(ends.final[:0], np.empty((0, 3, ends.layers.shape[-1]), np.float32))
         if len(forest.ids):
@@ -213,11 +220,11 @@ class Sampler:
         if group:
             yield group
 
-    def _keep_briefly(self, text: Text, most: int) -> None:
-        """Keep ``text`` as one of the ``most`` latest; a later prompt often begins like it."""
+    def _keep_briefly(self, text: Text) -> None:
+        """Keep ``text`` as one of the latest; a later prompt often begins like it."""
         self._pool.keep(text)
         self._recent.append(text)
-        while len(self._recent) > most:
+        while len(self._recent) > self._most_recent:
             self._pool.forget(self._recent.popleft())
 
     def _read(self, texts: list[Text], additions: list[Ids], *, layers: bool = False) -> _Reading:

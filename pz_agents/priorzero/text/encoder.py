@@ -17,12 +17,12 @@ from typing import Any
 import numpy as np
 import torch
 from numpy.typing import NDArray
-from torch.nn.utils.rnn import pad_sequence
 
 from pz_agents.errors import ModelError
 from pz_agents.models import KINDS, _cpu, load_model, model_identity, starting_model
+from pz_agents.models._scoring import ScoreRequest
+from pz_agents.models.hidden_states import middle_layer
 from pz_agents.models.protocol import encode_after
-from pz_agents.types import Ids
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import InfraError
 
@@ -31,8 +31,8 @@ Pair = tuple[str, str]
 
 Vectors = NDArray[np.float32]
 
-_Read = Callable[[Ids, Sequence[Ids]], list[Vectors]]
-"""Returns the middle layer's states [N_k, H] of each candidate's tokens behind a prefix."""
+_Read = Callable[[Sequence[ScoreRequest]], Iterator[Vectors]]
+"""Yields, for each request, the middle layer's states [N, H] at its candidates' read tokens."""
 
 _FORMAT = 1
 """Part of the cache's key. Raise it when a text's vector changes."""
@@ -107,15 +107,21 @@ class TextEncoder:
 
     def _encode(self, pairs: Sequence[Pair]) -> Iterator[bytes]:
         model, read = _load_lower_half(self._spec, self._is_random, self.name)
+        half, requests = model.max_context // 2, []
         for context, group in groupby(pairs, lambda pair: pair[0]):
             commands = [f" {command}" for _, command in group]
-            half = model.max_context // 2
             prefix = model.encode(f"{context}\nYou")[-half:]
-            candidates = [ids[:half] for ids in encode_after(model, "You", commands)]
-            for first in range(0, len(candidates), _BATCH):
-                for states in read(prefix, candidates[first : first + _BATCH]):
-                    scales = np.sqrt(np.square(states).mean(1, keepdims=True) + 1e-12)
-                    yield (states / scales).mean(0).astype("<f2").tobytes()
+            most = min(half, model.max_context - len(prefix) - 1)
+            # A candidate's last token is never read, so each gets one more.
+            candidates = [np.append(ids[:most], 0) for ids in encode_after(model, "You", commands)]
+            requests += [
+                (prefix, candidates[first : first + _BATCH])
+                for first in range(0, len(candidates), _BATCH)
+            ]
+        for (_, listed), tokens in zip(requests, read(requests), strict=True):
+            for states in np.split(tokens, np.cumsum([len(ids) - 1 for ids in listed])[:-1]):
+                scales = np.sqrt(np.square(states).mean(1, keepdims=True) + 1e-12)
+                yield (states / scales).mean(0).astype("<f2").tobytes()
 
 
 @lru_cache(1)
@@ -129,17 +135,16 @@ def _load_lower_half(spec: str, is_random: bool, name: str) -> tuple[Any, _Read]
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(0)
             network = type(network)(network.config).to(network.device, network.dtype).eval()
-    model.network = None  # only its tokenizer is still needed
+    model.network = network
     layers = decoder_layers(network)
     if not layers:
         raise ModelError(f"pz finds no layers in {model.name}. Set language.kind=own")
-    depth = (len(layers) + 1) // 2
     if not _cpu.is_sampled_here(network):
-        return model, partial(_read_with_transformers, network, layers[depth - 1])
+        return model, partial(_read_with_model, model)
     from pz_agents.models._cpu.runner import CompiledRunner
     from pz_agents.models.sampler.scheduler import Sampler
 
-    del network.model.layers[depth:]
+    del network.model.layers[middle_layer(len(layers)) + 1 :]
     return model, partial(_read_with_kernels, Sampler(CompiledRunner(network), 0))
 
 
@@ -147,30 +152,10 @@ def _hash(pair: Pair) -> bytes:
     return hashlib.blake2b(ascii(pair).encode(), digest_size=16).digest()
 
 
-def _read_with_kernels(sampler: Any, prefix: Ids, candidates: Sequence[Ids]) -> list[Vectors]:
-    """Read the candidates as a trie, in which a token is a node only if another follows it."""
-    states = sampler.read_states(prefix, [np.append(ids, 0) for ids in candidates])
-    return np.split(states, np.cumsum([*map(len, candidates)])[:-1])
+def _read_with_kernels(sampler: Any, requests: Sequence[ScoreRequest]) -> Iterator[Vectors]:
+    for prefix, candidates in requests:
+        yield sampler.read_states(prefix, candidates)
 
 
-class _MiddleReachedError(Exception):
-    """Ends a forward pass at the middle layer; its argument is that layer's output."""
-
-
-@torch.no_grad()
-def _read_with_transformers(
-    network: Any, middle: torch.nn.Module, prefix: Ids, candidates: Sequence[Ids]
-) -> list[Vectors]:
-    """Read one row for each candidate. Padding is on the right, where no token attends to it."""
-
-    def stop(module: Any, inputs: Any, output: Any) -> None:
-        raise _MiddleReachedError(output[0] if isinstance(output, tuple | list) else output)
-
-    rows = [torch.from_numpy(np.concatenate([prefix, ids])).long() for ids in candidates]
-    try:
-        with middle.register_forward_hook(stop):
-            network(pad_sequence(rows, batch_first=True).to(network.device), use_cache=False)
-    except _MiddleReachedError as reached:
-        states = reached.args[0][:, len(prefix) :].float().cpu().numpy()
-        return [row[: len(ids)] for row, ids in zip(states, candidates, strict=True)]
-    raise ModelError(f"a pass of {type(network).__name__} does not reach its middle layer")
+def _read_with_model(model: Any, requests: Sequence[ScoreRequest]) -> Iterator[Vectors]:
+    return (states.tokens[:, 1] for states in model.read_hidden_states(requests))
