@@ -229,6 +229,13 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.published)
 
 
+@pytest.fixture(autouse=True)
+def _small_models_on_the_card(request: pytest.FixtureRequest) -> None:
+    """Let the small models of a test marked ``gpu`` take the card, also in its child processes."""
+    if request.node.get_closest_marker("gpu") is not None:
+        request.getfixturevalue("monkeypatch").setenv("PZ_ALWAYS_GPU", "1")
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip the tests marked ``data`` or ``gpu`` on a machine without the data sets or a card."""
     if item.get_closest_marker("gpu") is not None:

@@ -11,6 +11,7 @@ from pz_agents.cluster.weights import Layout, Slots, layout_of
 from pz_agents.errors import EngineMissing
 from pz_agents.models._choices import CANNOT_CHOOSE
 from pz_agents.models.remote import ModelHost
+from pz_agents.models.size import ANY_GPU
 from pz_agents.runtime import Resources
 from pz_agents.training.progress import announce
 from pz_agents.training.settings import FleetSettings, adapter_rank
@@ -85,6 +86,7 @@ class Engine(ModelHost):
         from pz_agents.models.weights.adapters import keep_adapter_apart
 
         options["forgets"] = not lora_rank
+        options.setdefault("device", ANY_GPU)
         super().__init__(*arguments, **options)
         keep_adapter_apart(self.model, lora_rank)
         self._group: Group | None = None

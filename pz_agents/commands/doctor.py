@@ -152,10 +152,12 @@ class Trials:
         """Return what a part did, the name of its GPU if it has one, and its peak memory."""
         import torch
 
+        from pz_agents.models.size import ALWAYS_GPU
         from pz_agents.training.verdict import warning_signs
 
         # These runs are not meant to learn, so advice on their settings would only confuse.
         logging.getLogger(warning_signs.__name__).setLevel(logging.ERROR)
+        os.environ[ALWAYS_GPU] = "1"  # the parts have small models, and are to try the card
         Path(folder).mkdir(exist_ok=True)
         detail = resolve_name(GPU_PARTS[part][0])(Path(folder))
         if torch.cuda.is_available():

@@ -28,7 +28,7 @@ from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import has_weights
 from pz_agents.models.network.architecture import states_at
 from pz_agents.models.protocol import Message, past_reply
-from pz_agents.models.transformers import Origin, TransformersModel, default_device
+from pz_agents.models.transformers import Origin, TransformersModel
 from pz_agents.models.weights.adapters import add_adapter, merged_state
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.settings import TrainSettings, algorithm_options
@@ -192,7 +192,7 @@ class Critic(RowUpdater):
 
         A CPU shuffles rows: its runs repeat exactly, and stored cells have that order.
         """
-        if default_device().type == "cpu":
+        if self.device.type == "cpu":
             return super()._shuffle(rows)
         groups = np.array(group_numbers(rows))
         count = int(groups.max(initial=-1)) + 1

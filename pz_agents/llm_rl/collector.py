@@ -36,7 +36,7 @@ from pz_agents.rollout.set_aside import SetAside, set_tasks_aside
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import load_agent
-from pz_agents.training.settings import TrainSettings, algorithm_options
+from pz_agents.training.settings import TrainSettings, algorithm_options, name_model_device
 from pz_agents.types import Trajectory
 from pz_envs.attempts import Attempts
 from pz_envs.catalog import count_tasks, families, make_env, split_attempts
@@ -78,7 +78,7 @@ class Player:
 
             limit_threads(settings.threads)
             source = str(model or starting_model(settings.model))
-            model = load_model(source, device=HOST if idle else None)
+            model = load_model(source, device=HOST if idle else name_model_device(settings))
             if not isinstance(model, TransformersModel):
                 raise WrongModelError(f"{untrainable(settings.model)}.")
         take_precision(model, settings, is_trained=True)

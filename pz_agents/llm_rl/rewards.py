@@ -27,7 +27,7 @@ from pz_agents.learner.micro_batch import side_by_side
 from pz_agents.models.chat.tokenizer import ChatTemplate
 from pz_agents.models.network.architecture import context_of
 from pz_agents.models.protocol import ChatModel, Message
-from pz_agents.models.transformers import TransformersModel, default_device
+from pz_agents.models.transformers import TransformersModel, choose_device
 from pz_agents.sdk.recording import all_samples
 from pz_agents.sdk.tools import ENVIRONMENT
 from pz_agents.training.settings import TrainSettings
@@ -63,7 +63,9 @@ class Rewards:
         self._model = None
         if settings.reward_model:
             folder = classifier_folder(settings.reward_model, "reward_model")
-            self._model = RewardModel(folder, default_device(), settings.max_tokens_per_microbatch)
+            self._model = RewardModel(
+                folder, choose_device(folder), settings.max_tokens_per_microbatch
+            )
 
     def __call__(
         self, played: Sequence[Trajectory], columns: Columns | None = None

@@ -83,7 +83,8 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
 
     Args:
         spec: a name, a folder or a form that `pz-agents models` lists.
-        device: a torch device for local weights; None takes CUDA when there is one.
+        device: a torch device for local weights; None takes CUDA when there is one, unless
+            the model has fewer than 5 M parameters.
 
     Raises:
         ModelError: there is no such model, or it cannot be loaded.

@@ -20,7 +20,7 @@ from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.models import KINDS, find_hub_weights, load_model, untrainable
 from pz_agents.models.files.reference import write_reference
 from pz_agents.models.protocol import LanguageModel
-from pz_agents.models.transformers import HOST, TransformersModel, default_device
+from pz_agents.models.transformers import HOST, TransformersModel
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.priorzero.engine_probe import EngineProbe
 from pz_agents.priorzero.language import LanguageLearner
@@ -35,6 +35,7 @@ from pz_agents.priorzero.settings import (
 from pz_agents.priorzero.targets import ReplyExample, load_target, make_decisions, make_examples
 from pz_agents.runtime import Runtime, open_runtime
 from pz_agents.training.schedules import Schedule
+from pz_agents.training.settings import name_model_device
 from pz_agents.worldmodel.learner import WorldModelLearner
 
 if TYPE_CHECKING:
@@ -73,9 +74,9 @@ class PriorTrainer:
         return self._load() if self.engines else self.model
 
     def _load(self) -> LanguageModel:
-        """Load the model on the default device, with the KV cache that the plan allows."""
-        model = load_model(self.source)
-        if isinstance(model, TransformersModel) and default_device().type != "cpu":
+        """Load the model on its device, with the KV cache that the plan allows."""
+        model = load_model(self.source, device=name_model_device(self.settings))
+        if isinstance(model, TransformersModel) and model.is_on_gpu:
             size_caches(model, self.settings)
         return model
 

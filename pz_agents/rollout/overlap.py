@@ -35,6 +35,10 @@ _RETRY_PAUSES = (0.5, 1.0, 2.0, 4.0, 8.0, 8.0, 8.0, 8.0, 30.0)
 """Seconds between the calls of an agent whose own client is refused. They outlast a minute."""
 _OPTIONAL_METHODS = ("start", "end", "play_episodes")
 
+GPU_CONCURRENCY = 64
+"""Episodes that are evaluated at once by a model on a GPU, where a pass over few rows takes as
+long as one over many. Each has an open environment in the host's memory."""
+
 
 @dataclass(frozen=True, slots=True)
 class Overlap:
@@ -88,16 +92,19 @@ def find_overlap(agent: Any) -> Overlap:
     )
 
 
-def choose_concurrency(agent: Any, default: int = FIRST_LIMIT) -> int | None:
+def choose_concurrency(agent: Any, default: int | None = None) -> int | None:
     """Return the ``concurrency`` of ``run_episodes``: ``--concurrency``, else None to adapt it.
 
     An agent that cannot adapt gets ``default``, or more if its API model was given a higher limit.
+    Without a default, the device of its model decides.
     """
     if given := read_concurrency():
         return given
     overlap = find_overlap(agent)
     if overlap.adapts:
         return None
+    if default is None:
+        default = GPU_CONCURRENCY if getattr(overlap.model, "is_on_gpu", False) else FIRST_LIMIT
     return default if overlap.throttle is None else max(default, overlap.throttle.given or 0)
 
 

@@ -41,6 +41,7 @@ from pz_agents.config.origins import (
 )
 from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV, DataSource, hold_out_for_evaluation
+from pz_agents.models.size import ANY_GPU
 from pz_agents.policy_records.play import Choose
 from pz_agents.rollout.store import Policy
 from pz_agents.runtime._gpus import Machine
@@ -342,6 +343,11 @@ class RankSettings(Settings):
     def sharded(self) -> bool:
         """Whether learner ranks hold what is trained, and not the process of the run."""
         return self.learner_ranks != 1 or self.offload
+
+
+def name_model_device(settings: Any) -> str | None:
+    """Return the ``device`` of a run's model. Beside ranks or engines, it computes as they do."""
+    return ANY_GPU if settings.engines or settings.sharded else None
 
 
 def count_ranks(settings: Any, free_gpus: float) -> int:

@@ -4,13 +4,11 @@ import logging
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-import torch
-
 from pz_agents.acting.policy_files import load_weights, read_part, read_settings
 from pz_agents.unizero.base_method import make_method
 from pz_agents.unizero.settings import LatentSettings
 from pz_agents.worldmodel.encoders import make_encoder
-from pz_agents.worldmodel.network import WorldModel
+from pz_agents.worldmodel.network import WorldModel, choose_device
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import load_object
 
@@ -20,23 +18,16 @@ _READERS = {"tokens": "pz_agents.planner.reader.latent_reader:make_world_model"}
 _logger = logging.getLogger(__name__)
 
 
-def choose_device(setting: str) -> str:
-    """Return the device that the setting ``device`` stands for on this machine."""
-    if setting != "auto":
-        return setting
-    return "cuda" if torch.cuda.is_available() else "cpu"
-
-
 def make_world_model(settings: LatentSettings) -> tuple[WorldModel, Texts]:
     """Return a fresh world model and what numbers the texts that it reads."""
-    device = choose_device(settings.device)
-    encoder = make_encoder(settings.encoder, device)
+    encoder = make_encoder(settings.encoder, settings.device)
     if settings.reader in _READERS:
         built: tuple[WorldModel, Texts] = load_object(_READERS[settings.reader])(settings.network)
         return built
     width = encoder.width if encoder else 0
     # The first weights are drawn on the CPU, so that they are the same on every device.
-    model = make_method(settings).network(settings.network, width).to(device)
+    model = make_method(settings).network(settings.network, width)
+    model.to(choose_device(settings.device, model))
     return model, Texts(
         settings.network.buckets, encoder, distinct=settings.network.distinct_ngrams
     )

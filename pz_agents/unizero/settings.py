@@ -89,7 +89,7 @@ class LatentSettings(PlaySettings):
 
     device: str = "auto"
     """Where the world model learns and is searched: `cpu`, `cuda`, or one GPU such as `cuda:1`.
-    `auto` is `cuda` where there is a GPU, else `cpu`."""
+    `auto` is `cuda` where there is a GPU, for a network of at least 5 M parameters; else `cpu`."""
 
     network: NetworkSettings = NetworkSettings()
     """The world model's sizes."""

@@ -5,14 +5,17 @@ Without an encoder, the world model learns embeddings of a state's n-grams (``te
 """
 
 import hashlib
-from collections.abc import Sequence
-from functools import cache, lru_cache
+from collections.abc import Iterator, Sequence
+from functools import cache
 from typing import NamedTuple
 
 import numpy as np
 import torch
+from torch.nn.utils.rnn import pad_sequence
 
 from pz_agents.models import model_folder
+from pz_agents.models._scoring import PASS_TOKENS
+from pz_agents.worldmodel.network import choose_device
 from pz_agents.worldmodel.texts import Encoder, StateText, Vectors, features
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError
@@ -27,6 +30,8 @@ MAX_TOKENS = 512
 MAX_CACHE_ENTRIES = 4096
 PRETRAINED_BYTES = 500_000_000
 """An allowance for a `text_encoder`: BERT-base in float32."""
+
+_Inputs = dict[str, torch.Tensor]
 
 
 class EncoderSpec(NamedTuple):
@@ -51,12 +56,12 @@ class EncoderSpec(NamedTuple):
 class FrozenEncoder(Encoder):
     """A pretrained text encoder, whose vector is the last hidden state of the first (CLS) token.
 
-    Texts are read one at a time, without padding, so that a vector depends on its text alone, bit
-    for bit. Of a long text only the beginning is read.
+    A CPU reads texts one at a time, without padding, so that a vector depends on its text alone,
+    bit for bit. A GPU reads those of a turn together. Of a long text only the beginning is read.
 
     Args:
         spec: a folder that save_pretrained wrote, or the id of a model of the hub.
-        device: where it reads; its vectors are on the CPU.
+        device: where it reads, or `auto`; its vectors are on the CPU.
     """
 
     def __init__(self, spec: str, device: str = "cpu") -> None:
@@ -67,43 +72,84 @@ class FrozenEncoder(Encoder):
         self._network = AutoModel.from_pretrained(
             folder, dtype=torch.float32, use_kernels=False
         ).eval()
-        self._network.to(device)
+        self._network.to(choose_device(device, self._network))
         self.width = int(self._network.config.hidden_size)
         positions = getattr(self._network.config, "max_position_embeddings", MAX_TOKENS)
         self._max_tokens = min(MAX_TOKENS, positions)
-        self._encode_command = lru_cache(MAX_CACHE_ENTRIES)(self.__call__)
+        self.reads_batches = self._network.device.type != "cpu"
+        self._recent: dict[str, torch.Tensor] = {}
 
     def __call__(self, text: str) -> torch.Tensor:
         """Return the vector [W] of a text."""
-        return self._read_tokens(text)[0].to("cpu", copy=True)
+        return self._read_batch([self._tokenize(text)])[0]
+
+    def read_ahead(self, states: Sequence[StateText], commands: Sequence[str]) -> None:
+        """Read the states and commands of a turn together."""
+        self._encode([*map(self._write_state, states), *commands])
 
     def encode_states(self, states: Sequence[StateText]) -> Vectors:
-        """Return the vectors [N, W] of the states' texts with their hashes."""
-        return torch.stack([self(state.with_hashes) for state in states]).numpy()
+        """Return the vectors [N, W] of the states."""
+        return torch.stack(self._encode([*map(self._write_state, states)])).numpy()
 
     def encode_commands(self, state: StateText, commands: Sequence[str]) -> Vectors:
         """Return the vectors [A, W] of the commands, each read without its state."""
-        return torch.stack(list(map(self._encode_command, commands))).numpy()
+        return torch.stack(self._encode(commands)).numpy()
+
+    def _write_state(self, state: StateText) -> str:
+        return state.with_hashes
+
+    def _pool(self, states: torch.Tensor, mask: torch.Tensor) -> torch.Tensor:
+        """Return the vectors [B, W] of ``states`` [B, L, W]; ``mask`` [B, L] is 0 at padding."""
+        return states[:, 0]
+
+    def _encode(self, texts: Sequence[str]) -> list[torch.Tensor]:
+        """Return the vector of each text; recent ones are not read again."""
+        recent = self._recent
+        if new := [text for text in dict.fromkeys(texts) if text not in recent]:
+            if len(recent) >= MAX_CACHE_ENTRIES:
+                recent = self._recent = {text: recent[text] for text in texts if text in recent}
+            recent.update(
+                self._read_together(new)
+                if self.reads_batches
+                else zip(new, map(self, new), strict=True)
+            )
+        return [recent[text] for text in texts]
+
+    def _read_together(self, texts: Sequence[str]) -> Iterator[tuple[str, torch.Tensor]]:
+        """Yield each text with its vector, from passes over texts of similar lengths."""
+        ids = {text: self._tokenize(text) for text in texts}
+        unread = sorted(texts, key=lambda text: -len(ids[text]["input_ids"]))
+        while unread:
+            count = PASS_TOKENS // max(len(ids[unread[0]]["input_ids"]), 1)
+            batch, unread = unread[:count], unread[count:]
+            yield from zip(batch, self._read_batch([ids[text] for text in batch]), strict=True)
+
+    def _tokenize(self, text: str) -> _Inputs:
+        fields = self._tokenizer(
+            text, truncation=True, max_length=self._max_tokens, return_attention_mask=True
+        )
+        return {name: torch.tensor(values, dtype=torch.int64) for name, values in fields.items()}
 
     @torch.no_grad()
-    def _read_tokens(self, text: str) -> torch.Tensor:
-        ids = self._tokenizer(
-            text, truncation=True, max_length=self._max_tokens, return_tensors="pt"
-        )
-        states: torch.Tensor = self._network(**ids.to(self._network.device)).last_hidden_state[0]
-        return states
+    def _read_batch(self, rows: Sequence[_Inputs]) -> torch.Tensor:
+        """Return the vectors [B, W] of tokenized texts, on the CPU."""
+        device = self._network.device
+        inputs = {
+            name: pad_sequence([row[name] for row in rows], batch_first=True).to(device)
+            for name in rows[0]
+        }
+        states = self._network(**inputs).last_hidden_state
+        return self._pool(states, inputs["attention_mask"]).to("cpu", copy=True)
 
 
 class SentenceEncoder(FrozenEncoder):
     """A pretrained text encoder with mean pooling. It reads no hashes."""
 
-    def __call__(self, text: str) -> torch.Tensor:
-        """Return the vector [W] of a text."""
-        return self._read_tokens(text).mean(0).cpu()
+    def _write_state(self, state: StateText) -> str:
+        return state.text
 
-    def encode_states(self, states: Sequence[StateText]) -> Vectors:
-        """Return the vectors [N, W] of the states' texts."""
-        return torch.stack([self(state.text) for state in states]).numpy()
+    def _pool(self, states: torch.Tensor, mask: torch.Tensor) -> torch.Tensor:
+        return (states * mask[..., None]).sum(1) / mask.sum(1, keepdim=True)
 
 
 class HiddenStateEncoder(Encoder):

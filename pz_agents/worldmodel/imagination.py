@@ -131,7 +131,7 @@ class Imagination:
             self.learn_commands(played)
             tokens = self._tokens[[self._vocabulary[action] for action in played]]
             self._append(at[moved], tokens + self._frozen.kind[1])
-        latents = self._frozen.join(list(map(self._latent_of, observations)))
+        latents = self._encode_states(observations)
         self._known[at] = self._append(at, latents + self._frozen.kind[0])
 
     @torch.inference_mode()
@@ -197,6 +197,12 @@ class Imagination:
             offered = self._offered[node] if index else self._lists[tree]
             names.append(self._texts.string(known[offered[action]]))
         return names
+
+    def _encode_states(self, texts: Sequence[int]) -> Rows:
+        """Return the latents [M, E] of states. A GPU reads them in one pass."""
+        if self._model.device.type == "cpu":
+            return self._frozen.join(list(map(self._latent_of, texts)))
+        return self._frozen.rows(self._model.encode_observations(self._texts.states(texts)))
 
     def _latent_of(self, text: int) -> Rows:
         """Return a state's latent [1, E]; in a batch, its rounding would depend on the others."""

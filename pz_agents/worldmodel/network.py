@@ -21,6 +21,7 @@ from torch.nn import functional
 
 from pz_agents.config import Settings
 from pz_agents.cpu.features import has_bfloat16
+from pz_agents.models.size import is_worth_a_gpu
 from pz_agents.worldmodel import kernels
 from pz_agents.worldmodel.texts import BUCKETS, Bags
 from pz_envs.errors import ConfigError
@@ -248,6 +249,14 @@ class WorldModel(nn.Module):
             tokens = block(tokens, present, needed if block is self.blocks[-1] else present)
         tokens = _unpack(self.final_norm(tokens), needed)
         return tokens[:, 0::2], tokens[:, 1::2]
+
+
+def choose_device(setting: str, network: nn.Module) -> str:
+    """Return the device of ``network`` that the setting `device` stands for on this machine."""
+    if setting != "auto":
+        return setting
+    is_large = is_worth_a_gpu(sum(map(torch.numel, network.parameters())))
+    return "cuda" if is_large and torch.cuda.is_available() else "cpu"
 
 
 def device_names() -> list[str]:

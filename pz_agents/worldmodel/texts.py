@@ -111,9 +111,16 @@ class Encoder:
     """Turns states and commands into fixed vectors of ``width`` numbers.
 
     To use your own, write a subclass, and name that as `reader=path/file.py:Name`.
+
+    Attributes:
+        reads_batches: a state is read when its vector is first needed, with all others that wait.
     """
 
     width: int
+    reads_batches = False
+
+    def read_ahead(self, states: Sequence[StateText], commands: Sequence[str]) -> None:
+        """Prepare for the states and commands of a turn, which are asked for root by root."""
 
     def encode_states(self, states: Sequence[StateText]) -> Vectors:
         """Return the vectors [N, width] of N states."""
@@ -136,9 +143,6 @@ class Texts:
     Args:
         encoder: reads each distinct state once, in place of its n-grams.
         distinct: each n-gram of a text counts once.
-
-    Attributes:
-        vectors: of states that were read by the encoder, by number.
     """
 
     def __init__(
@@ -149,7 +153,8 @@ class Texts:
         distinct: bool = False,
     ) -> None:
         self._buckets, self.encoder, self._distinct = buckets, encoder, distinct
-        self.vectors: dict[int, torch.Tensor] = {}
+        self._vectors: dict[int, torch.Tensor] = {}
+        self._unread: dict[int, StateText] = {}
         self._ids: dict[tuple[str, tuple[int, ...]], int] = {}
         self._strings: list[str] = []
         self._features: list[NDArray[np.int64]] = []
@@ -189,14 +194,27 @@ class Texts:
     def intern_state(self, state: StateText) -> int:
         """Return a state's number; the encoder reads a new one."""
         number = self.intern(state.with_hashes)
-        if number not in self.vectors:
-            self._encode(number, state)
+        self._encode(number, state)
         return number
 
+    @property
+    def vectors(self) -> dict[int, torch.Tensor]:
+        """The encoder's vectors of all interned states, by number."""
+        if self.encoder is not None and (unread := self._unread.copy()):  # a thread may add more
+            vectors = self.encoder.encode_states(list(unread.values()))
+            for number, vector in zip(unread, vectors, strict=True):
+                self._vectors[number] = torch.tensor(vector, dtype=torch.float32)
+                self._unread.pop(number, None)
+        return self._vectors
+
     def _encode(self, number: int, state: StateText) -> None:
-        if self.encoder is not None:
+        if self.encoder is None or number in self._vectors:
+            return
+        if self.encoder.reads_batches:
+            self._unread.setdefault(number, state)
+        else:
             [vector] = self.encoder.encode_states([state])
-            self.vectors[number] = torch.tensor(vector, dtype=torch.float32)
+            self._vectors[number] = torch.tensor(vector, dtype=torch.float32)
 
     def hash(self, names: tuple[str, ...]) -> tuple[int, ...]:
         """Return the bucket of each named feature."""
@@ -225,7 +243,7 @@ class Texts:
         self._ids = {(text, ()): number for number, text in enumerate(self._strings)}
         self._alike = list(renumbered.values())
         vectors = self.vectors
-        self.vectors = {new: vectors[old] for old, new in renumbered.items() if old in vectors}
+        self._vectors = {new: vectors[old] for old, new in renumbered.items() if old in vectors}
         return renumbered
 
     def string(self, number: int) -> str:
@@ -245,10 +263,11 @@ class Texts:
         if self.encoder is None:
             return self.bags(numbers)
         for number in numbers:
-            if number not in self.vectors:
+            if number not in self._vectors:
                 text = self._strings[number]
                 self._encode(number, StateText(text, (), text))
-        return torch.stack([self.vectors[number] for number in numbers])
+        vectors = self.vectors
+        return torch.stack([vectors[number] for number in numbers])
 
     def bags(self, numbers: Sequence[int] | NDArray[np.int64]) -> Bags:
         """Return the features of texts, one after another."""

@@ -385,6 +385,8 @@ def _update_cell(folder: Path, **values: Any) -> None:
 def choose_concurrency(spec: CellSpec, model: LanguageModel | None) -> int:
     """Return how many episodes are evaluated at once, unless the user or an API decides it."""
     concurrency = _CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY
+    if getattr(model, "is_on_gpu", False):
+        concurrency = overlap.GPU_CONCURRENCY
     if tokens := getattr(model, "cpu_cache_tokens", 0):
         # An episode that loses its KV cache is read again in every turn.
         fitting = tokens // (spec.max_turns * _TURN_TOKENS)

@@ -26,6 +26,7 @@ from pz_agents.models import load_model, model_folder, name_model, parse_name, v
 from pz_agents.models.chat.template_arguments import split_arguments
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.remote import limit_threads
+from pz_agents.models.size import ANY_GPU
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights.adapters import SCALE, add_adapter
 from pz_agents.models.weights.loading import read_tokenizer
@@ -71,7 +72,7 @@ class TrlModels:
         if engine is not None:
             self.sampler = _Engine(trainer.vllm_generation, folder, engine, **naming)
         elif trainer.is_fsdp_enabled:
-            self.sampler = load_model(spec)
+            self.sampler = load_model(spec, device=ANY_GPU)
             if settings.lora_rank:
                 add_adapter(self.sampler.network, settings.lora_rank, seed=0)
 

@@ -44,6 +44,7 @@ from pz_agents.models.sampler.replies import Reply
 from pz_agents.models.sampler.scheduler import Sampler
 from pz_agents.models.sampler.torch_runner import TorchRunner
 from pz_agents.models.sampler.twin import is_pageable
+from pz_agents.models.size import ANY_GPU, count_parameters, is_worth_a_gpu
 from pz_agents.models.transformers.padded import PaddedSampler
 from pz_agents.models.weights.adapters import (
     check_state,
@@ -69,6 +70,16 @@ _CHOOSING = threading.RLock()
 def default_device() -> torch.device:
     """Return CUDA where there is a GPU, else the CPU."""
     return torch.device("cuda" if torch.cuda.is_available() else "cpu")
+
+
+def choose_device(folder: Path, device: str | None = None) -> torch.device:
+    """Return where the model in ``folder`` computes; without ``device``, its size decides."""
+    if device and device not in (HOST, ANY_GPU):
+        return torch.device(device)
+    default = default_device()
+    if device or default.type == "cpu" or is_worth_a_gpu(count_parameters(str(folder))):
+        return default
+    return torch.device("cpu")
 
 
 def disable_cudnn_attention(device: torch.device) -> None:
@@ -99,7 +110,7 @@ class TransformersModel(ConstrainingModel):
 
     Args:
         folder: weights, configuration, tokenizer with a chat template.
-        device: a torch device or ``HOST``; None takes CUDA when there is one. CUDA weights are
+        device: a torch device, ``HOST`` or ``ANY_GPU``; see ``choose_device``. CUDA weights are
             bfloat16. CPU weights are float32, or stay 16-bit while a large model only plays.
         name: what a table shows; None takes the folder's name, or that of the run it is of.
         template_arguments: variables of the chat template, such as ``enable_thinking``.
@@ -136,7 +147,7 @@ class TransformersModel(ConstrainingModel):
         load_in_4bit: bool = False,
     ) -> None:
         folder = Path(folder)
-        target = torch.device(device) if device and device != HOST else default_device()
+        target = choose_device(folder, device)
         disable_cudnn_attention(target)
         self._device = torch.device("cpu") if device == HOST else target
         self._dtype = torch.bfloat16 if target.type == "cuda" else torch.float32
@@ -191,6 +202,11 @@ class TransformersModel(ConstrainingModel):
     def is_mapped(self) -> bool:
         """Whether it plays from its 16-bit files; reading ``network`` would make them float32."""
         return self._mapped is not None and "network" not in vars(self)
+
+    @property
+    def is_on_gpu(self) -> bool:
+        """Whether its weights were loaded onto a GPU."""
+        return self._device.type != "cpu"
 
     @property
     def cpu_cache_tokens(self) -> int:
@@ -299,7 +315,7 @@ class TransformersModel(ConstrainingModel):
     def clear_caches(self) -> None:
         """Forget what was read, so that later answers are rounded as those of a fresh model."""
         self._weights = None
-        if isinstance(self._sampler, Sampler) and self._device.type != "cpu":
+        if isinstance(self._sampler, Sampler) and self.is_on_gpu:
             self._sampler.clear(self.idle_cache_bytes)  # its graphs took long to make
         else:
             self._sampler = None
@@ -348,7 +364,8 @@ class TransformersModel(ConstrainingModel):
             from pz_agents.models._gpu.sampling import speed_up
 
             speed_up(runner, network)
-        return Sampler(runner, self.cache_bytes or _choose_cache_bytes(network.device))
+        cache_bytes = self.cache_bytes or _choose_cache_bytes(network.device)
+        return Sampler(runner, cache_bytes, keeps_replies=self.is_on_gpu)
 
     def _open_reply(self, request: GenerateRequest) -> Reply:
         constraint: Constraint | None = None

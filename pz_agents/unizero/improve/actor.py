@@ -57,6 +57,11 @@ class ImprovingActor(Actor):
         streams: Sequence[np.random.Generator],
         counts: Sequence[GraphCounts],
     ) -> list[Choice]:
+        if encoder := self._texts.encoder:
+            encoder.read_ahead(
+                [position.text for position in positions if position.text],
+                [command for position in positions for command in position.moment.commands],
+            )
         turns = list(zip(positions, answers, streams, counts, strict=True))
         with_tree = [turn for turn in turns if self._is_searched[turn[0].slot]]
         searched = iter(super()._search_roots(*zip(*with_tree, strict=True)) if with_tree else ())

@@ -22,8 +22,9 @@ from pz_agents.learner.memory import Machine, check_plan, plan_memory, shortened
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.publishing import Publisher, load_published
 from pz_agents.llm_rl.trainer import update_policy
-from pz_agents.models import load_model, parse_name
+from pz_agents.models import load_model, parse_name, tiny_folder, transformers
 from pz_agents.models.remote import pack_files
+from pz_agents.models.size import ALWAYS_GPU, ANY_GPU
 from pz_agents.models.transformers import HOST
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.models.weights.adapters import add_adapter, has_adapter, merged_state
@@ -33,7 +34,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import settings_of
 from pz_agents.training.settings import TrainSettings
-from pz_agents.unizero.policy_files import choose_device
+from pz_agents.worldmodel.network import NetworkSettings, WorldModel, choose_device
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows
 from tests.support.written_out import written_out
@@ -290,11 +291,30 @@ def test_the_plan_counts_the_attention_matrix_of_padded_float32_rows():
 # One card.
 
 
-def test_the_world_model_takes_a_gpu_where_there_is_one(monkeypatch):
+def test_only_a_large_world_model_takes_a_gpu_by_itself(monkeypatch):
+    monkeypatch.delenv(ALWAYS_GPU, raising=False)
+    with torch.device("meta"):
+        small, large = WorldModel(NetworkSettings(embed=128)), WorldModel()
     device = settings(algorithm="unizero", steps=1).device
     for has_gpu, expected in ((False, "cpu"), (True, "cuda")):
         monkeypatch.setattr("torch.cuda.is_available", lambda has_gpu=has_gpu: has_gpu)
-        assert (choose_device(device), choose_device("cpu")) == (expected, "cpu")
+        assert (choose_device(device, large), choose_device("cpu", large)) == (expected, "cpu")
+        assert (choose_device(device, small), choose_device("cuda", small)) == ("cpu", "cuda")
+
+
+def test_only_a_large_language_model_takes_a_gpu_by_itself(monkeypatch, tmp_path):
+    monkeypatch.delenv(ALWAYS_GPU, raising=False)
+    monkeypatch.setattr("torch.cuda.is_available", lambda: True)
+    sizes = '{"hidden_size": 576, "num_hidden_layers": 30, "vocab_size": 49152}'
+    (tmp_path / "config.json").write_text(sizes)
+    (tmp_path / "model.safetensors").touch()
+    assert transformers.choose_device(tmp_path).type == "cuda"
+    bundled = [path.parent for path in tiny_folder().parent.glob("*_model/config.json")]
+    assert {transformers.choose_device(folder).type for folder in bundled} == {"cpu"}
+    for device in ("cuda", ANY_GPU, HOST):
+        assert transformers.choose_device(tiny_folder(), device).type == "cuda"
+    monkeypatch.setenv(ALWAYS_GPU, "1")
+    assert transformers.choose_device(tiny_folder()).type == "cuda"
 
 
 @pytest.mark.parametrize("kind", ["score", "reason"])

@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from pz_agents.commands.doctor import GPU_PARTS
+from pz_agents.models import tiny_folder
 from pz_envs.process import Worker
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
@@ -203,6 +204,77 @@ def test_passes_follow_tokens_not_states(card):
     # Each turn is read twice, and the second time its prompts are cached.
     assert (passes, faults) == ([2, 2, 2, 2, 3, 2], [])
     assert max(gaps) < 1e-4
+
+
+@pytest.mark.parametrize("name", ["ppo", "unizero", "priorzero recommended"])
+def test_small_networks_stay_on_the_cpu(train, name):
+    run = train(LAYOUTS[name], by_size=True)
+    assert not run["failed"], run["output"]
+    assert (run["operations"], run["faults"]) == (0, [])
+
+
+@pytest.mark.parametrize(
+    "words",
+    [language(ENGINE), LAYOUTS["priorzero paper"], [*LAYOUTS["unizero"], *sets("device=cuda")]],
+    ids=["engine", "small world model beside an engine", "device"],
+)
+def test_small_networks_take_the_card_when_asked(train, words):
+    assert_trained(train(words, by_size=True))
+
+
+@pytest.fixture(scope="module")
+def text_encoder(tmp_path_factory):
+    from transformers import AutoTokenizer, BertConfig, BertModel
+
+    folder, tokenizer = (
+        tmp_path_factory.mktemp("bert"),
+        AutoTokenizer.from_pretrained(tiny_folder()),
+    )
+    sizes = {"hidden_size": 16, "intermediate_size": 16, "num_attention_heads": 2}
+    BertModel(BertConfig(vocab_size=len(tokenizer), num_hidden_layers=1, **sizes)).save_pretrained(
+        folder
+    )
+    tokenizer.save_pretrained(folder)
+    return str(folder)
+
+
+PRIOR = "language.model=tiny language.kind=transcript language.history=1 warm_start=none"
+TREE = "variant=improve improve.tree_share=1"
+LOOPS = {
+    "unizero": ("unizero", "none", "variant=plain"),
+    "unizero with an encoder": ("unizero", "none", "variant=plain text_encoder=BERT"),
+    "heads on sentences": (
+        "priorzero",
+        "none",
+        f"{PRIOR} {TREE} reader=sentences text_encoder=BERT",
+    ),
+    "priorzero": ("priorzero", "none", f"{PRIOR} variant=plain text_encoder=BERT"),
+    "hidden states": ("priorzero", "none", f"{PRIOR} {TREE} reader=hidden text_encoder=''"),
+}
+
+
+@pytest.mark.parametrize("name", LOOPS)
+def test_passes_and_transfers_do_not_grow_with_the_episodes(card, name, text_encoder, tmp_path):
+    algorithm, preset, values = LOOPS[name]
+    values = f"{SMALL} {values} eval_episodes=0 max_updates=1".replace("BERT", text_encoder)
+    counts = []
+    for episodes in (2, 16):
+        more = f"slots={episodes} episodes_per_step={episodes}"
+        words = ["--env", "road:Road", *world_model(algorithm, preset, f"{values} {more}")]
+        run, counted = card.call("count_collection", words, str(tmp_path / str(episodes)))
+        assert not run["failed"], run["output"]
+        assert counted.pop("episodes") == episodes
+        counts.append(counted)
+    few, many = counts
+    assert many == few
+    assert min(few["run_blocks"], few["transfers"]) > 0
+    assert (few["forward"] > 0) == ("BERT" in LOOPS[name][2])
+    assert (few["run_body"] > 0) == (algorithm == "priorzero")
+
+
+def test_a_text_has_the_same_vector_in_a_batch(card, text_encoder):
+    texts = ["go", "open the small mailbox", "go", "take all"]
+    assert max(card.call("encode_texts", text_encoder, texts)) < 1e-5
 
 
 def test_states_are_read_once_and_on_the_card(card, tmp_path):

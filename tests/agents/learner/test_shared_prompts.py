@@ -84,7 +84,7 @@ def test_the_critics_mini_batches_hold_whole_groups_except_on_a_cpu(monkeypatch)
     rows, critic = prompted_rows(groups=6), updaters_of(critic_updates=3)[1]
 
     def step_on(device):
-        monkeypatch.setattr("pz_agents.learner.critic.default_device", lambda: torch.device(device))
+        monkeypatch.setattr(critic, "device", torch.device(device))
         torch.manual_seed(0)
         return critic.step_rows(rows)
 

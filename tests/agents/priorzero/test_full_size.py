@@ -158,7 +158,7 @@ def test_a_frozen_prior_that_keeps_failing_ends_the_run_only_on_request(
     tmp_path, monkeypatch, caplog
 ):
     mute = ScriptedModel(["no list"])
-    monkeypatch.setattr("pz_agents.priorzero.prior_trainer.load_model", lambda spec: mute)
+    monkeypatch.setattr("pz_agents.priorzero.prior_trainer.load_model", lambda spec, **_: mute)
     settings = paper("tiny", steps=3, wm_llm_ratio=1, language={"kind": "generate"})
     train(settings, tmp_path)
     assert "set max_failed_collections" in caplog.text

@@ -21,8 +21,9 @@ CARD, HOST = "card", "host"
 UNKNOWN = "unknown"
 """Of a tensor that C++ made from options that Python cannot see; it may meet either device."""
 
-record = SimpleNamespace(faults=[], operations=0, collectives=0, uses_nccl=False)
-"""``faults`` has every refusal, also those that the code under test swallows."""
+record = SimpleNamespace(faults=[], operations=0, transfers=0, collectives=0, uses_nccl=False)
+"""``faults`` has every refusal, also those that the code under test swallows. ``transfers``
+counts what the host reads from the card: tensors, lists and single numbers."""
 
 properties = SimpleNamespace(total_memory=80 << 30, uuid="GPU-0", name="pretend", major=9, minor=0)
 
@@ -33,7 +34,7 @@ _TAKE_NO_HOST_NUMBERS = (_aten.cat, _aten.stack, _aten._fused_adam_, _aten._fuse
 _ORDINARY = (Tensor, torch.nn.Parameter)
 
 _true_device, _true_to, _true_numpy = Tensor.device.__get__, Tensor.to, Tensor.numpy
-_true_deepcopy = Tensor.__deepcopy__
+_true_deepcopy, _true_tolist = Tensor.__deepcopy__, Tensor.tolist
 _card_generators = set()
 
 
@@ -136,6 +137,7 @@ class _CudaRules(TorchDispatchMode):
                 _refuse(f"{operation}: NCCL got a tensor of the host")
         if CARD in places:
             record.operations += 1
+            record.transfers += operation is _aten._local_scalar_dense.default
             is_strict = operation.overloadpacket in _TAKE_NO_HOST_NUMBERS
             for position, (tensor, place) in enumerate(inputs):
                 is_written = position == 0 and operation._schema.is_mutable
@@ -177,6 +179,7 @@ class _Transfer(torch.autograd.Function):
 def _transfer(tensor, place):
     if _storage_of(tensor) is None or place_of(tensor) == place:
         return tensor
+    record.transfers += place == HOST and place_of(tensor) == CARD
     if tensor.requires_grad and torch.is_grad_enabled():
         return _Transfer.apply(tensor, place)
     return _tag(tensor.clone(), place)
@@ -196,14 +199,19 @@ def _patch_tensors():
     def numpy(tensor, *, force=False):
         if tensor.is_cuda and not force:
             _refuse("numpy() of a tensor on the card", TypeError)
+        record.transfers += tensor.is_cuda
         return _true_numpy(tensor, force=force)
+
+    def tolist(tensor):
+        record.transfers += tensor.is_cuda
+        return _true_tolist(tensor)
 
     card = torch.device("cuda", 0)
     Tensor.is_cuda = property(lambda tensor: place_of(tensor) == CARD)
     Tensor.device = property(lambda tensor: card if tensor.is_cuda else _true_device(tensor))
     Tensor.is_cpu = property(lambda tensor: tensor.device.type == "cpu")
     Tensor.to = Tensor.type_as = to
-    Tensor.numpy = numpy
+    Tensor.numpy, Tensor.tolist = numpy, tolist
     Tensor.cuda = lambda tensor, *_, **__: _transfer(tensor, CARD)
     Tensor.cpu = lambda tensor, *_, **__: _transfer(tensor, HOST)
     Tensor.pin_memory = lambda tensor, *_, **__: tensor

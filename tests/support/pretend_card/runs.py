@@ -12,6 +12,8 @@ from unittest import mock
 
 from pretend_card import device, engine
 
+ALWAYS_GPU = "PZ_ALWAYS_GPU"
+
 
 class Runs:
     def install(self):
@@ -22,6 +24,7 @@ class Runs:
         from pz_agents.llm_rl import gpu_check  # before any mistake patches what it imports
 
         threads.install()
+        os.environ[ALWAYS_GPU] = "1"
         mock.patch("pz_agents.models._gpu.has_kernels", return_value=False).start()
         mock.patch.multiple(gpu_check, LARGE_MODEL="tiny", _ROW_TOKENS=32).start()
         mock.patch("pz_agents.training.run.plot_metrics", return_value=[]).start()
@@ -32,7 +35,8 @@ class Runs:
         """Train up to each of ``steps``, resuming in between, and return what happened.
 
         ``options`` may have ``vllm`` (arguments of ``engine.installed``), ``mistake`` (a key of
-        ``MISTAKES``) and ``major`` (the card's compute capability).
+        ``MISTAKES``), ``major`` (the card's compute capability) and ``by_size`` (small networks may
+        stay on the CPU, as for a user).
         """
         from pretend_card.mistakes import MISTAKES
 
@@ -41,6 +45,8 @@ class Runs:
             stack.enter_context(
                 mock.patch.object(device.properties, "major", options.get("major", 9))
             )
+            if options.get("by_size"):
+                stack.enter_context(_placing_by_size())
             if "vllm" in options:
                 engines = stack.enter_context(engine.installed(**options["vllm"]))
                 limit = "pz_agents.learner.engine_gap.MOST_MISMATCH_KL"  # it samples at random
@@ -66,6 +72,7 @@ class Runs:
 
         with contextlib.ExitStack() as stack:
             stack.enter_context(_recording())
+            stack.enter_context(_placing_by_size())
             stack.enter_context(mock.patch.object(device.properties, "major", major))
             for mistake in mistakes:
                 stack.enter_context(MISTAKES[mistake]())
@@ -163,6 +170,46 @@ class Runs:
             run = self.train(words, folder, [2], {})
         return [run, _place_models(score)]
 
+    def count_collection(self, words, folder):
+        """Train a step; return the run, and the passes and transfers while its episodes play."""
+        from transformers import BertModel
+
+        from pz_agents.acting.collector import Collector
+        from pz_agents.models.sampler.torch_runner import TorchRunner
+        from pz_agents.worldmodel.frozen import FrozenModel
+        from pz_agents.worldmodel.network import WorldModel
+
+        passes = {
+            "run_body": TorchRunner,
+            "run_blocks": FrozenModel,
+            "encode_actions": FrozenModel,
+            "encode_observations": WorldModel,
+            "forward": BertModel,
+        }
+        counts, play = {}, Collector._play
+
+        def count(*args, **kwargs):
+            with contextlib.ExitStack() as stack:
+                spies = {name: stack.enter_context(_spy(passes[name], name)) for name in passes}
+                before = device.record.transfers
+                played = play(*args, **kwargs)
+            counts.update({name: spy.call_count for name, spy in spies.items()})
+            counts.update(transfers=device.record.transfers - before, episodes=len(played))
+            return played
+
+        with mock.patch.object(Collector, "_play", count):
+            return [self.train(words, folder, [1], {}), counts]
+
+    def encode_texts(self, folder, texts):
+        """Return how far each encoder's vectors on the card are from those of the CPU."""
+        from pz_agents.worldmodel.encoders import FrozenEncoder, SentenceEncoder
+
+        gaps = []
+        for kind in (FrozenEncoder, SentenceEncoder):
+            card, host = (kind(folder, on).encode_commands(None, texts) for on in ("cuda", "cpu"))
+            gaps.append(float(abs(card - host).max()))
+        return gaps
+
     def park(self, rank):
         """Update on one rank of eight, parked on the host in between; return where tensors were."""
         import torch.distributed
@@ -195,6 +242,10 @@ class Runs:
             torch.distributed.destroy_process_group()
 
 
+def _placing_by_size():
+    return mock.patch.dict(os.environ, {ALWAYS_GPU: ""})
+
+
 def _spy(kind, name):
     return mock.patch.object(kind, name, autospec=True, side_effect=getattr(kind, name))
 
@@ -207,7 +258,7 @@ def _place_models(spy):
 @contextlib.contextmanager
 def _recording():
     """Begin a new record of the card, and yield all that is printed or logged."""
-    vars(device.record).update(faults=[], operations=0, collectives=0)
+    vars(device.record).update(faults=[], operations=0, transfers=0, collectives=0)
     output = io.StringIO()
     handler = logging.StreamHandler(output)
     logging.getLogger().addHandler(handler)
