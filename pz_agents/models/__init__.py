@@ -180,7 +180,9 @@ def check_model(spec: str) -> Path:
 def find_hub_weights(spec: str) -> HubModel | None:
     """Return the revision on the hub that has all weights of the local model ``spec``, if any."""
     folder = model_folder(spec, weights=False)
-    return None if is_adapter(folder) else read_reference(folder) or parse_own_snapshot(folder)
+    if is_adapter(folder) or asks_for_4bit(split_arguments(spec)[1]):
+        return None
+    return read_reference(folder) or parse_own_snapshot(folder)
 
 
 def read_own_template(spec: str) -> str:

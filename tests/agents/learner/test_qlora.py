@@ -28,6 +28,7 @@ from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.checks import check_conflicts
 from pz_agents.models import (
     GenerateRequest,
+    find_hub_weights,
     load_model,
     loads_in_4bit,
     model_identity,
@@ -235,6 +236,12 @@ def test_setting_that_cannot_work_is_refused_by_name(changes, named):
 def test_vllm_refuses_the_argument():
     with pytest.raises(ModelError, match="Leave `vllm:` out"):
         VllmModel(tiny_folder(), EngineSettings(), template_arguments={"load_in_4bit": True})
+
+
+def test_hub_does_not_stand_in_for_weights_that_pz_quantizes(monkeypatch):
+    monkeypatch.setattr("pz_agents.models.parse_own_snapshot", lambda folder: "org/name")
+    assert find_hub_weights("tiny") == "org/name"
+    assert find_hub_weights(TINY) is None
 
 
 def test_argument_must_be_a_switch():
