@@ -126,9 +126,11 @@ def estimate_work(plan: Plan, tokenizer: str | None = None) -> Work:
     try:
         plays, may_think = _measure_plays(settings, tokenizer, notes)
     except PzError as error:
-        prompts, turns = Footprint(settings, plan.machine).prompts, settings.episode_turns
+        prompts = Footprint(settings, plan.machine).prompts
         listed = COMMAND_TOKENS * (settings.choose == "whole")
-        longest = Play(turns, prompts.first, prompts.later, _COMMAND_TOKENS, listed)
+        longest = Play(
+            settings.episode_turns, prompts.first, prompts.later, _COMMAND_TOKENS, listed
+        )
         plays, may_think = [replace(longest, turns=1), longest], True
         notes = [
             f"No prompt was played. Assumed: {prompts.first:,} tokens in the first turn, and "
@@ -182,9 +184,7 @@ def _narrow(low: float, high: float) -> Range:
 
 def _count_most_turns(settings: TrainSettings) -> int:
     attempts = settings.episode_turns // settings.max_turns
-    return attempts * max(
-        share.max_turns or settings.max_turns for share in (settings, *settings.envs)
-    )
+    return attempts * max([settings.max_turns, *(share.max_turns or 0 for share in settings.envs)])
 
 
 def _estimate_reply(settings: TrainSettings, commands: Sequence[float], may_think: bool) -> Range:
