@@ -90,13 +90,14 @@ class KVCache:
 
     def resize(self, size: int, kept: int) -> None:
         """Have ``size`` slots, of which the first ``kept`` stay as they are."""
-        self.size, self.moves = size, self.moves + 1
+        self.moves += 1
         if not kept:
             self._layers.clear()
         for number, layer in enumerate(self._layers):
-            self._layers[number] = self._allocate(*layer)
+            self._layers[number] = _allocate(size, *layer)
             for new, old in zip(self._layers[number], layer, strict=True):
                 new[:kept] = old[:kept]
+        self.size = size  # last, since memory may run out
 
     @contextmanager
     def attend_by(self, kernel: Kernel) -> Iterator[None]:
@@ -105,14 +106,15 @@ class KVCache:
 
         def attend(queries: Tensor, keys: Tensor, values: Tensor, scoring: Scoring) -> Tensor:
             if (number := next(numbers)) == len(self._layers):
-                self._layers.append(self._allocate(keys, values))
+                self._layers.append(_allocate(self.size, keys, values))
             return kernel(queries, keys, values, self._layers[number], scoring)
 
         with _active.set(attend):
             yield
 
-    def _allocate(self, keys: Tensor, values: Tensor) -> LayerCache:
-        return LayerCache(*(part.new_empty(self.size, *part.shape[1:]) for part in (keys, values)))
+
+def _allocate(size: int, keys: Tensor, values: Tensor) -> LayerCache:
+    return LayerCache(*(part.new_empty(size, *part.shape[1:]) for part in (keys, values)))
 
 
 class _Block(NamedTuple):
