@@ -103,14 +103,19 @@ class PagePool:
         """Return the text of the first ``length`` tokens."""
         return Text(text.ids[:length], text.pages[: -(-length // self.page_tokens)])
 
-    def match(self, ids: Ids) -> Text:
-        """Return the longest kept beginning of ``ids`` that leaves a token to read."""
+    def match(self, ids: Ids, *, whole: bool = False) -> Text:
+        """Return the longest kept beginning of ``ids`` that leaves a token to read.
+
+        With ``whole`` it is a kept text, and no part of one.
+        """
         closest, most = EMPTY, 0
         # In sorted order, the key with the longest common beginning is a neighbour.
         index = bisect_left(self._sorted_keys, ids[:-1].tobytes())
         for key in self._sorted_keys[max(index - 1, 0) : index + 1]:
-            if (shared := shared_length(self._kept[key].ids, ids[:-1])) > most:
-                closest, most = self._kept[key], shared
+            text = self._kept[key]
+            shared = shared_length(text.ids, ids[:-1])
+            if shared > most and (shared == len(text.ids) or not whole):
+                closest, most = text, shared
         return self.cut(closest, most)
 
     def keep(self, text: Text) -> None:

@@ -9,6 +9,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
+from enum import Enum, auto
 from itertools import islice, pairwise
 from typing import NamedTuple
 
@@ -37,6 +38,17 @@ _FEWEST_STEPS = 4
 Steps behind a reply's end are wasted."""
 
 
+class Reuse(Enum):
+    """What stays in the cache for later calls. The more does, the more it decides their last bits."""
+
+    CONVERSATIONS = auto()
+    """Only whole conversations whose request ``goes_on``; equal calls are rounded alike."""
+    PROMPTS = auto()
+    """Any beginning of those, and of the latest prompts that were scored."""
+    REPLIES = auto()
+    """Also the latest replies with their prompts."""
+
+
 class _Reading(NamedTuple):
     """The longer ``texts`` of R rows, and the row ``sources`` [R] of ``states`` at their ends."""
 
@@ -48,13 +60,11 @@ class _Reading(NamedTuple):
 class Sampler:
     """Samples and scores with a ``runner``, in a KV cache that grows up to ``cache_bytes``.
 
-    Calls from several threads take turns. With ``keeps_replies``, the latest replies stay in the
-    cache with their prompts even if no request ``goes_on``. That changes how later calls are
-    rounded, so a CPU, whose runs repeat bit for bit, does without it.
+    Calls from several threads take turns.
     """
 
-    def __init__(self, runner: Runner, cache_bytes: int, *, keeps_replies: bool = False) -> None:
-        self.runner, self._keeps_replies = runner, keeps_replies
+    def __init__(self, runner: Runner, cache_bytes: int, reuse: Reuse = Reuse.PROMPTS) -> None:
+        self.runner, self._reuse = runner, reuse
         self._pool = PagePool(runner.page_tokens, cache_bytes // runner.page_bytes)
         self._waiting: deque[Reply] = deque()
         self._running: list[Reply] = []
@@ -99,7 +109,7 @@ class Sampler:
         for reply in ended:
             if reply.request.goes_on:
                 self._pool.keep(reply.text)
-            elif self._keeps_replies:
+            elif self._reuse is Reuse.REPLIES:
                 self._keep_briefly(reply.text)
         if ended:
             self._admit()
@@ -150,7 +160,7 @@ class Sampler:
             room -= pool.pages_for(own + min(reply.room, _HEADROOM))
             if room < 0 and running:
                 break
-            reply.text, before = pool.match(ids), ids
+            reply.text, before = pool.match(ids, whole=self._reuse is Reuse.CONVERSATIONS), ids
             reply.unread = ids[len(reply.text.ids) :]
             running.append(self._waiting.popleft())
 
@@ -175,7 +185,8 @@ class Sampler:
 
     def _score_group(self, group: Sequence[ScoreRequest], layers: bool) -> list[HiddenStates]:
         prompts = [np.asarray(ids, np.int32) for ids, _ in group]
-        kept = [*map(self._pool.match, prompts)]
+        reads_anew = self._reuse is Reuse.CONVERSATIONS
+        kept = [EMPTY if reads_anew else self._pool.match(ids) for ids in prompts]
         additions = [ids[len(text.ids) :] for ids, text in zip(prompts, kept, strict=True)]
         texts, ends, sources = self._read(kept, additions, layers=layers)
         for text in texts:
@@ -222,6 +233,8 @@ class Sampler:
 
     def _keep_briefly(self, text: Text) -> None:
         """Keep ``text`` as one of the latest; a later prompt often begins like it."""
+        if self._reuse is Reuse.CONVERSATIONS:
+            return
         self._pool.keep(text)
         self._recent.append(text)
         while len(self._recent) > self._most_recent:

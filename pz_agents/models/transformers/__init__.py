@@ -41,7 +41,7 @@ from pz_agents.models.protocol import (
     check_request,
 )
 from pz_agents.models.sampler.replies import Reply
-from pz_agents.models.sampler.scheduler import Sampler
+from pz_agents.models.sampler.scheduler import Reuse, Sampler
 from pz_agents.models.sampler.torch_runner import TorchRunner
 from pz_agents.models.sampler.twin import is_pageable
 from pz_agents.models.size import ANY_GPU, count_parameters, is_worth_a_gpu
@@ -365,7 +365,11 @@ class TransformersModel(ConstrainingModel):
 
             speed_up(runner, network)
         cache_bytes = self.cache_bytes or _choose_cache_bytes(network.device)
-        return Sampler(runner, cache_bytes, keeps_replies=self.is_on_gpu)
+        if self.is_on_gpu:
+            return Sampler(runner, cache_bytes, Reuse.REPLIES)
+        # A toy network gains little by reuse, and users' tests compare its answers bit for bit.
+        is_toy = network.config.get_text_config(decoder=True).hidden_size < _cpu.LEAST_WIDTH
+        return Sampler(runner, cache_bytes, Reuse.CONVERSATIONS if is_toy else Reuse.PROMPTS)
 
     def _open_reply(self, request: GenerateRequest) -> Reply:
         constraint: Constraint | None = None

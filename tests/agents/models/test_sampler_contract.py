@@ -205,6 +205,15 @@ def test_interrupted_call_leaves_the_sampler_usable(model):
     assert_plain(model, make_requests([25, 35]))
 
 
+def test_toy_network_answers_equal_calls_bit_for_bit(tiny):
+    def answer():
+        (reply,) = tiny.generate(make_requests([40], goes_on=True))
+        scores = np.hstack(tiny.score(IDS[:50], CANDIDATES))
+        return reply.log_probs.tolist(), scores.tolist()
+
+    assert answer() == answer()
+
+
 def test_threads_take_turns(model):
     with ThreadPoolExecutor(4) as threads:
         calls = [make_requests([length, 9], goes_on=True) for length in range(1, 9)]
