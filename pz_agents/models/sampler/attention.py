@@ -88,6 +88,11 @@ class KVCache:
         self.size = self.moves = 0
         self._layers: list[LayerCache] = []
 
+    @property
+    def slot_bytes(self) -> int:
+        """The memory of one slot in all layers that a pass has used."""
+        return sum(part[0].nbytes for layer in self._layers for part in layer)
+
     def resize(self, size: int, kept: int) -> None:
         """Have ``size`` slots, of which the first ``kept`` stay as they are."""
         self.moves += 1

@@ -11,7 +11,7 @@ from torch import Tensor
 
 from pz_agents.models._scoring import MOST_ROWS, PASS_TOKENS
 from pz_agents.models._trie_scores import pick_targets
-from pz_agents.models.network.architecture import kv_bytes_per_token, logit_rows
+from pz_agents.models.network.architecture import logit_rows
 from pz_agents.models.network.layer_states import record_layers
 from pz_agents.models.network.reply_trees import Integers
 from pz_agents.models.sampler import draws
@@ -58,14 +58,24 @@ class TorchRunner:
         self.autocast, self._products = autocast, products or nullcontext()
         with self.computing():
             self.twin = Twin(network, autocast)
-        config = network.config.get_text_config(decoder=True)
-        self.page_bytes = kv_bytes_per_token(config) * self.dtype.itemsize // 4
         self.most_nodes = _CPU_PASS_TOKENS if self.device.type == "cpu" else PASS_TOKENS
         self.make_kernel: Callable[[Layout, torch.device], Kernel] = PlainKernel
         self.draw: draws.Draw = draws.draw
         self.decoder: Decoder | None = None
         self.cache, self.pages = KVCache(), 0
         self._spare, self._logit_rows = _FEWEST_SPARE, logit_rows(network)
+        self.page_bytes = self._measure_page()
+
+    def _measure_page(self) -> int:
+        """Return the bytes of a page, by a pass of one token: layers may differ in their heads."""
+        self.allocate(1)
+        zero, token = np.zeros(1, np.int64), torch.zeros(1, dtype=torch.int64, device=self.device)
+        kernel = PlainKernel(Layout(zero.astype(np.int32), zero, zero), self.device)
+        with self.computing():
+            self.run_body(token, token, kernel)
+        size = self.cache.slot_bytes
+        self.allocate(0)
+        return size
 
     @contextmanager
     def computing(self) -> Iterator[None]:

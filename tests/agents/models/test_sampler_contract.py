@@ -69,7 +69,7 @@ def test_architecture_answers_as_plain_passes(tiny, runner, name):
     assert_scores(model, [(IDS[:40], CANDIDATES), (IDS[:1], CANDIDATES[:3])])
 
 
-@pytest.mark.parametrize("kind", ["gpt2", "gpt_oss", "deepseek_v3", "cohere", "mixtral"])
+@pytest.mark.parametrize("kind", ["gpt2", "gpt_oss", "deepseek_v3", "gemma4_text", "mixtral"])
 def test_unusual_attention_is_paged(tiny, kind):
     torch.manual_seed(0)
     network = AutoModelForCausalLM.from_config(tool().small_config(kind)).float().eval()
