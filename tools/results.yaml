@@ -6,7 +6,8 @@ main: [grid, models, from-rewards, priorzero, routes, real-math]
 
 # The marks under a score, by language.
 words:
-  zh: {no search: 不搜索, no rank: 无排名}
+  en: {+ returns: + saved states}
+  zh: {no search: 不搜索, no rank: 无排名, + returns: + 保存的状态}
 
 # Results in prose, in their order on their page.
 #   page: a page of the manual, where it follows the questions; by default both READMEs.
@@ -50,7 +51,7 @@ summaries:
 
         Scores are means of three seeds; `+` names what pz adds to a paper's method. [The page of `grid`](leaderboards/grid.md) has their intervals, which are wide in Zork I. In the first four games,
         agents choose among listed commands; UniZero has no language model, and plays only those. A hand rule is a short script that does not learn.
-        ALFWorld's asks the initial model, but prefers commands with the task's words, and avoids repeats.
+        In ALFWorld it takes the initial model's scores, adds a bonus for commands with the task's words, and avoids repeats.
 
         The initial models have about a million weights. Except in Zork I, they first imitated a scripted player: in the last three games a weak one,
         to leave room for RL. The model in Zork I was trained on other Jericho games.

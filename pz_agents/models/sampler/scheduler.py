@@ -39,7 +39,7 @@ Steps behind a reply's end are wasted."""
 
 
 class Reuse(Enum):
-    """What stays in the cache for later calls. The more does, the more it decides their last bits."""
+    """What stays in the cache for later calls, whose last bits it may change."""
 
     CONVERSATIONS = auto()
     """Only whole conversations whose request ``goes_on``; equal calls are rounded alike."""

@@ -249,7 +249,7 @@ def test_a_small_batch_leaves_the_turns_of_other_episodes_in_the_cache(model, co
     prior = build_prior(model, "transcript")
     for turn, episodes in enumerate([100, 1, 100]):
         prior.score_actions([make_state(episode, turn) for episode in range(episodes)])
-    assert (counter.passes, counter.repeated) == (6, 0)
+    assert (counter.passes, counter.repeated) == (1 + 6, 0)  # the first measures a page
 
 
 def test_learned_prior_reads_the_commands_of_all_tasks_together(
