@@ -41,6 +41,8 @@ def describe_work(plan: Plan, tokenizer: str | None, usd_per_hour: float | None)
         turns = f"{work.turns:.0f} turn{'s' * (round(work.turns) > 1)}"
         yield _row("", f"the high end: episodes of {turns}, replies of {work.reply:,.0f} tokens")
     yield _row("tokens learned from", f"{_write_range(work.learned)}, prompts included")
+    if work.sampled.high:
+        yield _row("", "fewer where most groups have equal rewards, which teach nothing")
     cards = find_rates(plan.machine.gpu_bytes, plan.shape.parameters, name_sampler(plan))
     for measured in cards.values():
         yield from _describe_time(work, plan, measured, usd_per_hour)
