@@ -6,6 +6,7 @@ import json
 import os
 import pty
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -398,17 +399,17 @@ def test_a_terminal_is_shown_a_bar_with_the_epoch(run, micro, tmp_path):
 
 def test_plan_prints_what_the_docs_show_and_its_advice_can_be_pasted(run):
     page = (Path(__file__).parents[2] / "docs" / "scaling.md").read_text("utf-8")
-    words = ["plan", "--gpus", "8x80", "--preset"]
-    shown = run(*words, "study,alfworld,qwen2.5-7b,8x80gb-7b", "--set", "options.beta=0.01")
+    words = ["--algorithm", "grpo", "--env", "pz/Countdown-v0"]
+    words += ["--model", "Qwen/Qwen2.5-7B-Instruct"]
+    shown = run("plan", "--gpus", "1x24", *words)
     assert shown.returncode == 0
     memory, work = shown.stdout.split("\n\n")  # the tokens depend on the data that is installed
-    assert f"options.beta=0.01\n{memory}\n\n{work.splitlines()[0]}\n" in page
-    words += ["none,study,alfworld,qwen2.5-7b", "--set", "max_new_tokens=512"]  # on one card
-    refused = run(*words)
+    assert f"{' '.join(words)}\n{memory}\n\n{work.splitlines()[0]}\n" in page
+    refused = run("plan", "--gpus", "1x16", *words)
     assert refused.returncode == 2
     assert refused.stderr in page
-    advised = refused.stderr.rpartition(": ")[2].split()
-    assert run(*words, *advised).returncode == 0
+    advised = shlex.split(refused.stderr.rpartition(": ")[2])
+    assert run("plan", "--gpus", "1x16", *words[:4], *advised).returncode == 0
 
 
 def test_train_refuses_a_model_that_cannot_fit_before_it_writes_anything(run, tmp_path):
