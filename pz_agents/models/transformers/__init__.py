@@ -265,7 +265,7 @@ class TransformersModel(ConstrainingModel):
         """
         if not any((Path(source) / name).is_file() for name in ("config.json", ADAPTER_CONFIG)):
             raise ModelError(f"No weights in {source}: save_pretrained writes config.json there")
-        if has_4bit_layers(self._player):
+        if not self.is_mapped and has_4bit_layers(self.network):
             load_adapter(self.network, Path(source))
             return self._advance_version()
         network = read_network(Path(source), self._dtype)
