@@ -1,7 +1,8 @@
-"""Scores an episode after each of its attempts, beside the same agent without a memory of them.
+"""Scores an episode after each of its attempts, beside the same agent without a memory of the task.
 
-More attempts win more by luck alone. So a held-out episode whose first attempt was lost gets a
-control: further first attempts at its task, each an episode of its own with another random stream.
+More attempts win more by luck alone, also for a greedy player that only tries something else each
+time. So a held-out episode whose first attempt was lost gets a control for each further attempt: an
+episode of its own, which reaches that attempt through lost attempts at other tasks.
 """
 
 import contextlib
@@ -11,10 +12,11 @@ from dataclasses import replace
 from typing import Any
 
 from pz_agents.types import Trajectory
-from pz_envs.textenv import ATTEMPT_LOG
+from pz_envs.attempts import AT_OTHER_TASKS, Attempts
+from pz_envs.textenv import ATTEMPT_LOG, TextEnv
 
 CONTROL = "control"
-"""The kind of an episode that has only its first attempt."""
+"""The kind of an episode whose first ``EpisodeSpec.attempt`` attempts are at other tasks."""
 
 NO_MEMORY = "_without_memory"
 """Ends the keys of ``Trajectory.by_attempt`` that hold the control's figures."""
@@ -26,8 +28,11 @@ NEEDS_ATTEMPTS = (
 
 
 def score_attempts(info: Mapping[str, Any], *, has_failed: bool) -> dict[str, list[float]] | None:
-    """Return the ``by_attempt`` of an episode that ended with ``info``; None without attempts."""
-    if not (log := (info.get("extra") or {}).get(ATTEMPT_LOG)):
+    """Return the ``by_attempt`` of an episode that ended with ``info``.
+
+    It is None without attempts, and for a control that ended before it reached its own task.
+    """
+    if not (log := (info.get("extra") or {}).get(ATTEMPT_LOG)) or AT_OTHER_TASKS in log:
         return None
     results = [(False, lost["score_norm"]) for lost in log["lost"]]
     results.append((info["success"], info["score_norm"]))
@@ -54,6 +59,14 @@ class _Queue(Iterator[Any]):
         return self.specs.popleft()
 
 
+def has_other_tasks(make_env: Callable[[str], TextEnv], spec: Any) -> bool:
+    """Return whether the game of the episode ``spec`` has the other tasks that a control needs."""
+    # If the game fails here, its episodes fail too, and report it.
+    with contextlib.suppress(Exception), make_env(spec.env_id) as env:
+        return isinstance(game := env.unwrapped, Attempts) and game.has_other_tasks(spec.env_seed)
+    return True
+
+
 def play_with_controls(
     play: Callable[[Iterator[Any]], Any], specs: Sequence[Any]
 ) -> Generator[Trajectory]:
@@ -67,12 +80,16 @@ def play_with_controls(
                 if played.status == "failed" or not (own := episode.by_attempt):
                     yield episode
                     continue
-                first = played.by_attempt or own
-                results.append((bool(first["success"][0]), first["score_norm"][0]))
+                number = len(results)
+                if table := played.by_attempt:
+                    results.append((bool(table["success"][number]), table["score_norm"][number]))
+                else:  # as in a scored episode that ends early, the last result holds
+                    results.append(results[-1])
                 if results[-1][0] or len(results) == len(own["success"]):
                     control = _tabulate(results, len(own["success"]), NO_MEMORY)
                     yield replace(episode, by_attempt={**own, **control})
                     continue
                 key = f"{episode.key}/{CONTROL}-{len(results)}"
                 waiting[key] = episode, results
-                queue.specs.appendleft(replace(by_key[episode.key], key=key, kind=CONTROL))
+                spec = replace(by_key[episode.key], key=key, kind=CONTROL, attempt=len(results))
+                queue.specs.appendleft(spec)

@@ -13,7 +13,12 @@ from functools import partial
 from typing import Any, Literal
 
 from pz_agents.protocols import Agent, AgentFunction, PlaysEpisodes
-from pz_agents.rollout.attempts import NEEDS_ATTEMPTS, NO_MEMORY, play_with_controls
+from pz_agents.rollout.attempts import (
+    NEEDS_ATTEMPTS,
+    NO_MEMORY,
+    has_other_tasks,
+    play_with_controls,
+)
 from pz_agents.rollout.capacity import capacity_kwargs, count_roomy
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.evaluation import (
@@ -159,8 +164,9 @@ def play_held_out(
     specs = list_held_out(env_id, numbers, first_seed)
     play = partial(run_episodes, player, make_env=make)
     if catalog.split_attempts(env_id, kwargs)[0] > 1:
-        return play_with_controls(partial(play, **options), specs)
-    if getattr(list_wrapped(player)[-1], "_needs_attempts", False):
+        if specs and has_other_tasks(make, specs[0]):
+            return play_with_controls(partial(play, **options), specs)
+    elif getattr(list_wrapped(player)[-1], "_needs_attempts", False):
         raise ConfigError(NEEDS_ATTEMPTS)
     return play(specs, **options)
 

@@ -51,6 +51,7 @@ from pz_agents.rollout.overlap import plays_one_at_a_time as plays_one_at_a_time
 from pz_agents.rollout.request_log import add_requests, log_of, mark_cut, stop_of
 from pz_agents.rollout.turn_requests import TurnRequests
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
+from pz_envs.attempts import AT_OTHER_TASKS
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
 from pz_envs.foreign import FullError
 from pz_envs.platforms import raise_open_file_limit
@@ -275,7 +276,7 @@ class _Rollout:
             self._live[slot] = LiveEpisode(next(self._order), spec, slot, began=now, asked=now)
             options = self._options
             if spec.kind == CONTROL:
-                options = {**(options or {}), "attempts": 1}
+                options = {**(options or {}), AT_OTHER_TASKS: spec.attempt}
             slot.begin(spec.env_id, spec.env_seed, options, spec.resume, turns=self.limits.turns)
         self._budget.allow_more(len(self._live) - self._first_room)
         return bool(self._live)

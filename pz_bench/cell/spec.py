@@ -200,8 +200,8 @@ class Spec(CellSettings):
 
     @property
     def _most_turns(self) -> int:
-        """The most turns of an episode with all its attempts, and of its control without memory."""
-        return self.max_turns * (2 * self._attempts - 1)
+        """The most turns of an episode with all its attempts, and of its controls."""
+        return self.max_turns * (self._attempts + sum(range(2, self._attempts + 1)))
 
     @property
     def _trains_with_prompt(self) -> bool:

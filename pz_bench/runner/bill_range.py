@@ -108,8 +108,8 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
 
     def play_to_limit(episodes: Sequence[Sequence[Move]], thought_tokens: int) -> Spending:
         thought = f"<think>{'word' * thought_tokens}</think>"
-        # Each further attempt makes the episode longer, and adds one of its control.
-        limits = [attempts * longest] + [longest] * (attempts - 1)
+        # Each further attempt makes the episode longer, and has a control that ends with it.
+        limits = [number * longest for number in (attempts, *range(2, attempts + 1))]
         total = sum_spending(play(moves, n, thought) for moves in episodes[:count] for n in limits)
         return _scale(total, spec.episodes / len(episodes[:count]))._replace(cached_tokens=0)
 
@@ -123,7 +123,8 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
         # A reflection reads the whole attempt, which has up to twice the tokens of a mean prompt.
         read = 2 * high.prompt_tokens // high.requests
         reflection = Spending(read, _REFLECTION_TOKENS, requests=1)
-        high = sum_spending([high, _scale(reflection, spec.episodes * (attempts - 1))])
+        losses = attempts - 1 + sum(range(attempts))  # of an episode and of its controls
+        high = sum_spending([high, _scale(reflection, spec.episodes * losses)])
     low, high = _scale(low, spec.episodes * _LOW_MARGIN), _scale(high, _HIGH_MARGIN)
     return BillRange(low=low, high=high, shortest=shortest, longest=longest, further=further)
 

@@ -36,8 +36,8 @@ def test_table_shows_each_attempt_and_keeps_other_numbers_of_them_apart(tmp_path
         for line in lines
         if line["label"] == "three"
     }
-    blind = {"No memory, 2": 0.111, "No memory, 3": 0.111}
-    assert three == {"": 1.0, "Within 1": 0.111, "Within 2": 1.0, **blind}
+    assert 0.111 <= three.pop("No memory, 2") <= three.pop("No memory, 3") < 1 / 3
+    assert three == {"": 1.0, "Within 1": 0.111, "Within 2": 1.0}
     assert all(line["low"] and line["high"] for line in lines)
     columns = [{line["column"] for line in lines if line["label"] == n} for n in ("two", "three")]
     assert columns[0].isdisjoint(columns[1])
@@ -57,12 +57,12 @@ def test_game_that_is_scored_by_returns_shows_its_wins_by_attempt(tmp_path, monk
     assert float(second["value"]) > 0
 
 
-@pytest.mark.parametrize(("algorithm", "reflections"), [("zeroshot", 0), ("reflexion", 2)])
+@pytest.mark.parametrize(("algorithm", "reflections"), [("zeroshot", 0), ("reflexion", 5)])
 def test_highest_bill_has_all_attempts_and_their_control(algorithm, reflections):
     def count_requests(name, kwargs):
         spec = CellSpec(algorithm=name, env=LOCK, model="openai:m", env_kwargs=kwargs, max_turns=2)
         return measure_bill(spec, probe_game(LOCK, json.dumps(kwargs), 2)).high.requests
 
     per_attempt = count_requests("zeroshot", {})
-    expected = 5 * per_attempt + reflections * per_attempt / 2
+    expected = 8 * per_attempt + reflections * per_attempt / 2
     assert count_requests(algorithm, {"attempts": 3}) == pytest.approx(expected, abs=3)

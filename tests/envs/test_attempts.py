@@ -9,7 +9,7 @@ import pytest
 
 from pz_envs import make_env
 from pz_envs._inspection import find_turn_limit
-from pz_envs.attempts import DISCOUNT, describe_lost, limit_attempts, list_lost
+from pz_envs.attempts import AT_OTHER_TASKS, DISCOUNT, describe_lost, limit_attempts, list_lost
 from pz_envs.checks import check_env, transcript
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.textenv import Outcome, TextEnv
@@ -106,6 +106,23 @@ def test_snapshot_and_state_key_know_the_attempt():
     other.reset(seed=7)
     other.restore(env.snapshot())
     assert [other.step(digit) for digit in "311"] == [env.step(digit) for digit in "311"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_control_loses_at_other_tasks_before_it_plays_its_own(seed):
+    env, bare = make_env(LOCK, attempts=4), make_env(LOCK)
+    own, task = bare.reset(seed=seed)[0], bare._task_id
+    env.reset(seed=seed, options={AT_OTHER_TASKS: 2})
+    for attempt in (2, 3):  # the expert would win these
+        assert env._inner._task_id != task
+        text, reward, terminated, _, info = [env.step(env.expert_action()) for _ in range(2)][-1]
+        assert f"limit.\nThe task begins again: attempt {attempt} of 4" in text
+        assert (reward, terminated, info["success"], info["task_id"]) == (0, False, False, task)
+        env, snapshot = make_env(LOCK, attempts=4), env.snapshot()
+        env.restore(snapshot)
+    assert text.endswith(own)
+    assert env._inner._task_id == task
+    assert [env.step("none")[2] for _ in range(2)] == [False, True]
 
 
 def test_snapshots_of_other_attempts_are_refused():

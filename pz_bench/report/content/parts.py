@@ -22,8 +22,8 @@ from pz_bench.scores import rounded
 from pz_envs.errors import did_you_mean
 
 _ON_ATTEMPTS = (
-    "Within N: the score after at most N attempts. No memory, N: the same agent, when each of N "
-    "attempts is an episode of its own. The game's column has all attempts."
+    "Within N: the score after at most N attempts. No memory, N: the same, when the earlier "
+    "attempts that the agent remembers were at other tasks. The game's column has all attempts."
 )
 
 

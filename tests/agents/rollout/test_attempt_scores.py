@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections import Counter
 
 import pytest
 from typer.testing import CliRunner
@@ -19,8 +20,10 @@ from pz_agents.rollout.evaluate import play_held_out, summarize
 from pz_agents.rollout.store import decode, encode
 from pz_agents.sdk import load_agent
 from pz_agents.settings import resolve
+from pz_agents.types import Action
 from pz_envs import make_env
 from pz_envs.errors import ConfigError
+from tests.envs.test_attempts import HALF
 from tests.support.strict_server import StrictServer
 
 LOCK, SOKOBAN, THREE = "pz/Lock-v0", "pz/Sokoban-v0", {"attempts": 3}
@@ -40,6 +43,18 @@ class Reader:
         hints |= re.findall(r"(\w+) is (\w+)", turn.observation)
         dial = re.search(r"Dial (\w+)", turn.observation)[1]
         return {"high": "1", "low": "3"}.get(hints.get(dial), "2")
+
+
+class Blind:
+    """Reads nothing. It counts its turns, and tries another code in each attempt."""
+
+    def __init__(self):
+        self.turns = Counter()
+
+    def act(self, turns):
+        digits = [str(self.turns[turn.episode.key] // 2 + 1) for turn in turns]
+        self.turns.update(turn.episode.key for turn in turns)
+        return digits
 
 
 class Says:
@@ -64,7 +79,9 @@ def test_control_takes_the_memory_of_any_agent():
     assert sorted(int(episode.key) for episode in played) == list(range(135))
     assert [figures[f"success_within_{n}"] for n in (1, 2, 3)] == pytest.approx([1 / 9, 1, 1])
     blind = [figures[f"success_without_memory_within_{n}"] for n in (1, 2, 3)]
-    assert blind == pytest.approx([1 / 9] * 3)
+    assert blind == sorted(blind)
+    assert blind[0] == pytest.approx(1 / 9)
+    assert blind[2] < 1 / 3  # three different codes open no more
     assert decode(encode(played[0])).by_attempt == played[0].by_attempt
 
 
@@ -72,6 +89,27 @@ def test_control_has_the_luck_of_more_attempts():
     figures = summarize(list(play_held_out(load_agent("random"), LOCK, 540, env_kwargs=THREE)))
     assert figures["success_without_memory_within_3"] == pytest.approx(0.298, abs=0.06)
     assert figures["success_within_3"] == pytest.approx(0.298, abs=0.06)
+
+
+def test_control_has_all_luck_of_a_greedy_player_that_varies_its_attempts():
+    played = list(play_held_out(Blind(), LOCK, "all", env_kwargs=THREE))
+    assert summarize(played)["success_within_3"] == pytest.approx(1 / 3)
+    for episode in played:
+        assert episode.by_attempt["success_without_memory"] == episode.by_attempt["success"]
+
+
+def test_control_that_stops_at_another_task_keeps_the_last_result():
+    class Stops(Reader):
+        def choose(self, turn):
+            return super().choose(turn) if turn.episode.key.isdigit() else Action("", stop=True)
+
+    figures = summarize(list(play_held_out(Stops(), LOCK, "all", env_kwargs=THREE)))
+    assert figures["success_without_memory_within_3"] == pytest.approx(1 / 9)
+
+
+def test_game_of_one_task_has_no_control():
+    played = list(play_held_out(Says("half"), HALF, 2, env_kwargs=THREE))
+    assert [set(episode.by_attempt) for episode in played] == [{"success", "score_norm"}] * 2
 
 
 def test_failed_control_leaves_its_episode_whole():
@@ -145,7 +183,9 @@ def test_eval_prints_each_attempt():
     words = ["eval", "--agent", f"{__name__}:Reader", "--env", LOCK, "--env-set", "attempts=3"]
     result = CliRunner().invoke(app, [*words, "-n", "all"])
     assert re.search(r"won within 1 / 2 / 3 attempts +11.1 % \[7, 18\] +100.0 %", result.output)
-    assert re.search(r"without memory +(11.1 % \[7, 18\] *){3}", result.output)
+    assert re.search(
+        r"without memory +11.1 % \[7, 18\]( +[12]\d.\d % \[\d+, \d+\]){2}", result.output
+    )
     figures = json.loads(CliRunner().invoke(app, [*words, "-n", "9", "--json"]).stdout)
     assert figures["success_within_2"] == 1
 
