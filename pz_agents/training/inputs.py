@@ -1,9 +1,9 @@
 """What a run is made from: hashes of its data, of the user's code, and of its starting models.
 
-``inputs.json`` in a checkpoint maps a setting's name to the hash of what the setting names. When a
-run goes on, every input that has changed is named in a warning. The run is not refused: correcting
-a reward function that raised is the usual way to go on. Under ``files`` it has the other files that
-the user's code has imported or read, and not written.
+``inputs.json`` in a checkpoint maps a setting's name to the hash of what the setting names. Under
+``files`` it has the other files that the user's code has imported or read, and not written. A
+finished run is refused if one has changed. A run that trains on gets a warning, since correcting a
+reward function that raised is the usual way to go on.
 """
 
 import contextlib

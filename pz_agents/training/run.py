@@ -81,6 +81,10 @@ draws_plots = contextvars.ContextVar("draws_plots", default=True)
 """Whether a run draws its metrics. A cell of pz-bench does not: its leaderboard has the curves."""
 
 
+class _ChangedInputsError(ConfigError):
+    """A finished run was made from other code, data or models than its settings name now."""
+
+
 def settings_of(values: Mapping[str, Any], source: str = "settings") -> Any:
     """Return the settings that ``pz-agents train`` would take for ``values``.
 
@@ -124,7 +128,8 @@ def train(
         parts: for the algorithm's ``Trainer``; see there.
 
     Raises:
-        ConfigError: a setting is wrong, or differs from those the run in ``folder`` began with.
+        ConfigError: a setting is wrong, or differs from those the run in ``folder`` began with; or
+            that run is finished, and its code, data or starting model has changed since.
         DataError: every checkpoint in ``folder`` is damaged, or a later release wrote the run.
         InfraError: another process trains in ``folder``, or episodes keep failing.
         ModelError: the model cannot be trained, memory ran out, or its loss is no longer finite.
@@ -250,6 +255,8 @@ def _note_what_is_saved(folder: Path) -> Iterator[None]:
     """Add to any exception a note on what the run has on disk."""
     try:
         yield
+    except _ChangedInputsError:
+        raise
     except BaseException as error:
         with contextlib.suppress(OSError, PzError):
             is_limit = isinstance(error, LimitReachedError)
@@ -315,7 +322,7 @@ def _train(
         ):
             _take_steps(kind, settings, folder, newest, interrupt, on_progress, parts, budget)
             return policy
-        _warn_of_changes(Inputs(settings), newest, "The run is finished, so nothing is trained")
+        _check_inputs(Inputs(settings), newest, trains_on=False)
         if not checkpoint.is_policy_of(policy, newest):
             _write_policy(kind, folder, newest)
     return policy
@@ -357,13 +364,16 @@ def _take_steps(
             trainer = kind(settings, folder, resumed, **parts)
             stack.callback(trainer.close)
             inputs = Inputs(settings)
-        if resumed:
-            _warn_of_changes(inputs, resumed, "The run goes on with what is there now")
-        write_settings(folder, settings)  # only now that nothing was refused
-        write_working_folder(folder, settings)
         steps = Steps(
             settings, folder, resumed, trainer, inputs, interrupt, warning_log, progress, budget
         )
+        with contextlib.ExitStack() as on_error:
+            on_error.callback(steps.metrics.close)
+            if resumed:
+                _check_inputs(inputs, resumed, trains_on=steps.are_left)
+            write_settings(folder, settings)  # only now that nothing was refused
+            write_working_folder(folder, settings)
+            on_error.pop_all()
         try:
             steps.take(on_progress, has_parts=bool(parts))
         except KeyboardInterrupt:
@@ -378,12 +388,15 @@ def _take_steps(
         steps.give_verdict()
 
 
-def _warn_of_changes(inputs: Inputs, resumed: Path, result: str) -> None:
-    if changes := inputs.describe_changes(resumed):
-        _logger.warning(
-            "changed since step %d was trained: %s. %s. To start again, use --resume never or "
-            "another --out",
-            checkpoint.step_of(resumed),
-            changes,
-            result,
+def _check_inputs(inputs: Inputs, resumed: Path, *, trains_on: bool) -> None:
+    """Refuse inputs that differ from those of ``resumed``, unless the run trains on with them."""
+    if not (changes := inputs.describe_changes(resumed)):
+        return
+    changed = f"changed since step {checkpoint.step_of(resumed)} was trained: {changes}"
+    advice = "To start again, use --resume never or another --out"
+    if not trains_on:
+        raise _ChangedInputsError(
+            f"{changed}. The run is finished, and its weights and verdict come from what was "
+            f"there before. {advice}"
         )
+    _logger.warning("%s. The run goes on with what is there now. %s", changed, advice)

@@ -104,6 +104,11 @@ class Steps:
         self._eval_reward: float | None = None
         self._is_learning = self._save_failed = self._warned_of_overlap = False
 
+    @property
+    def are_left(self) -> bool:
+        """Whether a step is still to be taken or completed."""
+        return self.pending is not None or (not self._ends() and self.done < self.settings.steps)
+
     def take(self, on_progress: OnProgress | None, *, has_parts: bool) -> None:
         """Take every step that is left, saving now and then and always at the end.
 
@@ -116,11 +121,10 @@ class Steps:
                 on_progress(step, self.settings.steps, metrics)
             return not (self._ends() or self.interrupt.requested)
 
-        last = self.settings.steps
         try:
             if self.pending is not None:
                 after_step(self.done, dict(self.pending))
-            if not self._ends() and self.done < last:
+            if self.are_left:
                 self.progress.begin(self.done, self._plan)
                 self.progress.enter(self.trainer.next_stage())
                 with self.interrupt.allowed():

@@ -38,6 +38,7 @@ def test_table_shows_each_attempt_and_keeps_other_numbers_of_them_apart(tmp_path
     }
     assert 0.111 <= three.pop("No memory, 2") <= three.pop("No memory, 3") < 1 / 3
     assert three == {"": 1.0, "Within 1": 0.111, "Within 2": 1.0}
+    assert not any(line["reward"] for line in lines if ": " in line["column"])
     assert all(line["low"] and line["high"] for line in lines)
     columns = [{line["column"] for line in lines if line["label"] == n} for n in ("two", "three")]
     assert columns[0].isdisjoint(columns[1])

@@ -28,6 +28,7 @@ from pz_agents.training.run_notes import RolloutSample, read_rollouts, read_warn
 from pz_agents.training.verdict.warning_signs import Warnings
 from pz_envs._file_journal import record_files
 from pz_envs.catalog import load_object
+from pz_envs.errors import ConfigError
 from tests.agents.llm_rl.test_rewards import episode
 from tests.agents.training.test_stops import UNIZERO
 
@@ -169,6 +170,32 @@ def test_a_run_goes_on_from_another_folder_and_names_its_edited_environment(
     texts = read_warnings(Path())
     assert any(text.startswith("changed since step 1 was trained: ./game.py") for text in texts)
     assert sum(text.startswith("no update") for text in texts) == 1
+
+
+@pytest.mark.parametrize(
+    ("end", "again"),
+    [({}, {}), ({}, {"verdict_episodes": 3}), ({"steps": 9}, {})],
+)
+def test_finished_run_refuses_changed_code(end, again, tmp_path, monkeypatch, no_plots):
+    def read_results():
+        return [Path("run", name).read_bytes() for name in ("config.json", "verdict.json")]
+
+    monkeypatch.chdir(tmp_path)
+    Path("game.py").write_text("from pz_envs.lock.env import LockEnv\n")
+    given = {"algorithm": "go-explore", "env": "./game.py:LockEnv", "steps": 1} | end
+    given |= {"turns_per_step": 4, "verdict_episodes": 2}
+    if end:  # it ends before its `steps`
+        stop = Path("run", checkpoint.FINISH).touch
+        train(settings_of(given, "test"), Path("run"), on_progress=lambda *unused: stop())
+    for _ in range(2):
+        train(settings_of(given, "test"), Path("run"))
+    before = read_results()
+    Path("game.py").write_text("from pz_envs.lock.env import LockEnv  # corrected\n")
+    with pytest.raises(ConfigError, match=r"game\.py .* finished.*--resume never") as refusal:
+        train(settings_of(given | again, "test"), Path("run"))
+    assert not hasattr(refusal.value, "__notes__")
+    assert read_results() == before
+    assert train(settings_of(given, "test"), Path("run"), resume="never").verdict
 
 
 def test_runs_on_two_files_get_two_default_folders(tmp_path, monkeypatch):
