@@ -190,7 +190,6 @@ def list_findings(episodes: Sequence[EpisodeLog]) -> dict[str, str]:
         and not (episode.error or stop_of(episode.notes[-1]))
     ]
     others = {
-        "names": _describe_names(episodes),
         "rewards": _describe_mixed_rewards(finished),
         "last line": _describe_closing_line(finished),
     }
@@ -220,20 +219,6 @@ def _refusals(episode: EpisodeLog) -> Iterator[str]:
     for request in requests_in(episode.notes):
         if "error" in request and ("messages" in request or find_flaw(request)):
             yield f"had a request refused, and went on: {request['error']}"
-
-
-def _describe_names(episodes: Sequence[EpisodeLog]) -> str:
-    requests = [request for episode in episodes for request in policy_requests(episode.notes)]
-    names = list(dict.fromkeys(request["model"] for request in requests if request.get("model")))
-    unnamed = [r["model"] for r in requests if r.get("model") and not r.get("is_named")]
-    if len(names) < 2 or not unnamed:
-        return ""
-    return (
-        f"the program asks for several models ({', '.join(names[:5])}). The policy answers for all "
-        "of them, and a run trains on all its replies. Give a judge or a simulated user its own "
-        f'model with the agent\'s option models={{"{unnamed[-1]}": "MODEL"}}. If one model is '
-        f'meant, set models={{"*": "{POLICY}"}}'
-    )
 
 
 def _describe_mixed_rewards(finished: Sequence[EpisodeLog]) -> str:

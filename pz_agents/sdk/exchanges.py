@@ -1,7 +1,7 @@
 """From the requests of a turn to its action: what is trained, what is logged, and what failed."""
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -117,14 +117,9 @@ def _messages_of(exchange: Exchange) -> list[Message]:
 
 
 class RequestLog:
-    """Writes the requests of one client into its actions; see ``rollout/request_log.py``.
+    """Writes the requests of one client into its actions; see ``rollout/request_log.py``."""
 
-    Args:
-        is_named: tells whether the user has said who answers for a model's name.
-    """
-
-    def __init__(self, is_named: Callable[[str], object] = lambda name: False) -> None:
-        self._is_named = is_named
+    def __init__(self) -> None:
         self._chat: list[object] = []
         self._repeated: dict[str, Any] = {}
 
@@ -142,19 +137,6 @@ class RequestLog:
         action = recorded_action(text, policy_calls(exchanges), reward)
         return replace(action, notes={**action.notes, REQUEST_LOG: log})
 
-    def find_judge(self, exchanges: Sequence[Exchange]) -> RequestFailedError | None:
-        """Return an error if the policy has answered, unasked, for a second vendor's model."""
-        answered = [item for item in exchanges if item.calls and not item.other_model]
-        of_openai = {item.name for item in answered if item.route != "/messages"}
-        for item in answered if of_openai else ():
-            if item.name not in of_openai and not self._is_named(item.name):
-                return RequestFailedError(
-                    f"the program asks for `{item.name}` by Anthropic's API and for another model "
-                    "by OpenAI's, so the policy may be grading itself. Say who answers with the "
-                    f'agent\'s option models={{"{item.name}": "MODEL"}}; MODEL may be `policy`'
-                )
-        return None
-
     def _describe(self, exchange: Exchange) -> Any:
         messages, replies = _messages_of(exchange), [call.message for call in exchange.calls]
         before, self._chat = self._chat, list(map(_essence, [*messages, *replies[:1]]))
@@ -171,7 +153,6 @@ class RequestLog:
         self._repeated = {name: sent.get(name) for name in _REPEATED}
         optional = {
             "model": exchange.name,
-            "is_named": bool(self._is_named(exchange.name)),
             "other_model": exchange.other_model,
             "replies": replies,
             "error": exchange.error and str(exchange.error),

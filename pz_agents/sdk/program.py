@@ -50,7 +50,7 @@ class ProgramAgent(CallableAgent):
         seconds: how long it may work without a request or an answer; then its episode fails.
         fork: on Linux, fork ``python SCRIPT.py`` from a process that has imported ``openai``.
         models: for a name or a glob, the spec of the model that answers, such as a judge. It is
-            not trained. ``model`` answers for all other names, and for the spec ``policy``.
+            not trained. ``model`` answers for the spec ``policy``, or else for one name.
         preload: more modules that are imported once, before the script is forked.
         score_crashes: a crash after a reply of the policy is a wrong answer, not a failed episode.
         files: those that a command reads. A table then watches these, and not its whole folder.

@@ -1,8 +1,9 @@
 """The recording proxy, through which agents in other frameworks call their model.
 
 It is a ``ModelServer`` that answers only those who have a session's key. A session keeps every
-request with what came of it. The policy answers for any model's name, unless the user has given
-that name another model. Only the policy's replies that a client has read are trained on.
+request with what came of it. The policy answers for one model's name, whichever it is. A second
+name may be a judge's, so the user must say who answers. Only the policy's replies that a client has
+read are trained on.
 
 A model that samples whole batches is asked in rounds: once every program waits for it, in the order
 of the episodes. Batches are then as large as they can be, and the same in every run.
@@ -46,6 +47,10 @@ _Held = tuple[Sequence[GenerateRequest], "Future[list[Completion]]"]
 _logger = logging.getLogger(__name__)
 
 
+class UnnamedModelError(WrongAgentError, InfraError):
+    """A program asks for a second model that ``models`` lacks. No episode can be scored so."""
+
+
 class RecordingProxy(ModelServer):
     """Serves ``model`` to the sessions that are open; it begins at once and ends with ``close``.
 
@@ -70,6 +75,7 @@ class RecordingProxy(ModelServer):
         models: Mapping[str, str] | None = None,
     ) -> None:
         self._specs = _check_models(models or {})
+        self._policy_names: set[str] = set()
         self._warns_of_key = bool(os.environ.get("ANTHROPIC_API_KEY"))
         specs = dict.fromkeys(spec for spec in self._specs.values() if spec != POLICY)
         self.other_models = {spec: load_model(spec) for spec in specs}
@@ -90,7 +96,6 @@ class RecordingProxy(ModelServer):
             sampling=self.sampling,
             holds=self._in_rounds,
             max_calls=max_calls,
-            log=RequestLog(self._find_spec),
         )
         self._recordings[recording.key] = recording
         return recording
@@ -122,6 +127,8 @@ class RecordingProxy(ModelServer):
     def _choose_backend(self, session: Session, exchange: Exchange) -> tuple[Backend, Session]:
         """Give another model its own session, in which the client's sampling holds."""
         spec = self._find_spec(exchange.name)
+        if spec in (None, POLICY):
+            self._add_policy_name(exchange.name or self._model.name)
         if spec is None and exchange.route == "/messages" and self._warns_of_key:
             self._warns_of_key = False
             _logger.warning(
@@ -135,6 +142,19 @@ class RecordingProxy(ModelServer):
         exchange.other_model, other = spec, session.others[spec]
         other.seed, other.fits_limits = session.seed, True
         return self._backends[spec], other
+
+    def _add_policy_name(self, name: str) -> None:
+        """Note a name that the policy answers for; raise if it may then be its own judge."""
+        self._policy_names.add(name)
+        if len(names := sorted(self._policy_names)) == 1:
+            return
+        if unnamed := [n for n in names if n != self._model.name and self._find_spec(n) is None]:
+            raise UnnamedModelError(
+                f"the program asks for several models ({', '.join(names[:5])}), and the policy "
+                "would answer for all, so it might grade itself. Give a judge or a simulated user "
+                f'its own model with the agent\'s option models={{"{unnamed[0]}": "MODEL"}}. If '
+                f'all names mean the policy, set models={{"*": "{POLICY}"}}'
+            )
 
     def _await_round(self, recordings: Sequence[Recording], seconds: float) -> list[_Held]:
         """Return the requests of the next round; none when all sessions have an outcome."""
@@ -219,7 +239,6 @@ class Recording(Session):
         sampling: Sampling,
         holds: bool,
         max_calls: int | None,
-        log: RequestLog,
     ) -> None:
         super().__init__()
         self.key = f"pz-{secrets.token_urlsafe(18)}"
@@ -229,7 +248,7 @@ class Recording(Session):
         self._sampling, self._holds, self._max_calls = sampling, holds, max_calls
         self.exchanges: list[Exchange] = []
         self.others: dict[str, Session] = defaultdict(Session)
-        self._log = log
+        self._log = RequestLog()
         self._cache = os.path.join(tempfile.gettempdir(), f"pz-cache-{secrets.token_hex(12)}")
         self.begin(0)
 
@@ -277,8 +296,7 @@ class Recording(Session):
             if isinstance(exchange.error, InfraError):
                 raise exchange.error
         was_stopped = isinstance(self.outcome, TooManyCallsError)
-        exchanges = list(self.exchanges)
-        return find_failure(exchanges, was_stopped=was_stopped) or self._log.find_judge(exchanges)
+        return find_failure(list(self.exchanges), was_stopped=was_stopped)
 
     def _take_exchanges(self) -> list[Exchange]:
         with self._changed:

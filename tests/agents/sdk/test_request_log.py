@@ -23,6 +23,7 @@ from pz_agents.sdk.tool_agent import ToolAgent
 from pz_agents.sdk.trainee import load_trainee
 from pz_bench import store
 from pz_bench.view.requests import describe_requests
+from pz_envs.errors import ConfigError
 from tests.support.strict_server import Refused, StrictServer, error
 
 
@@ -292,14 +293,26 @@ def test_the_viewer_shows_each_message_once(questions):
     assert second.splitlines()[1:] == ["(3 messages as before)", "tool: 41", "reply: 7"]
 
 
-def test_the_policy_does_not_answer_unasked_for_a_second_vendor(play):
+@pytest.mark.parametrize("route", ["/messages", "/chat/completions"])
+def test_the_policy_does_not_answer_unasked_for_a_second_name(play, route):
     def solve(task, base_url):
-        body = {"model": "claude", "max_tokens": 9, "messages": [{"role": "user", "content": "?"}]}
-        openai.OpenAI(base_url=base_url, api_key="x").post("/messages", body=body, cast_to=object)
-        return say(base_url, task)
+        answer = say(base_url, task, "student")
+        body = {"model": "judge", "max_tokens": 9, "messages": [{"role": "user", "content": "?"}]}
+        with contextlib.suppress(OSError):
+            urllib.request.urlopen(base_url + route, json.dumps(body).encode()).close()
+        return answer
 
-    assert 'models={"claude": "MODEL"}' in play(solve)[0].error
-    assert play(solve, models={"*": "policy"})[0].success
+    for models in (None, {"student": "policy"}, {"jduge": "scripted:yes"}):
+        with pytest.raises(ConfigError, match='"judge": "MODEL"'):
+            play(solve, models=models)
+    for models in ({"*": "policy"}, {"judge": "scripted:yes"}):
+        assert play(solve, models=models)[0].success
+
+
+def test_second_name_is_refused_in_another_episode_too(play):
+    names = iter(("student", "judge"))
+    with pytest.raises(ConfigError, match=r"several models \(judge, student\)"):
+        play(lambda task, base_url: say(base_url, task, next(names)), count=2)
 
 
 @pytest.mark.parametrize(
