@@ -14,9 +14,14 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 
+def open_loop() -> asyncio.AbstractEventLoop:
+    """Return this thread's loop, which is made at its first use."""
+    return _make_loop(os.getpid(), threading.get_ident())
+
+
 def start_task(answer: Awaitable[Any]) -> asyncio.Future[Any]:
     """Put ``answer`` on this thread's loop. It runs while the thread is in ``wait_for``."""
-    return asyncio.ensure_future(answer, loop=_make_loop(os.getpid(), threading.get_ident()))
+    return asyncio.ensure_future(answer, loop=open_loop())
 
 
 async def gather(answers: Iterable[Awaitable[Any]]) -> list[Any]:

@@ -1,5 +1,6 @@
 """What an agent holds in memory: its object, and the variables of its classes and modules."""
 
+import asyncio
 import builtins
 import contextlib
 import gc
@@ -27,7 +28,10 @@ from pz_envs.textenv import TextEnv
 _MOST_OBJECTS, _MOST_VARIABLES = 1_000_000, 50_000
 _MOST_BYTES = 2**20
 _OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue, mmap.mmap, np.memmap)
-_LOGS = (io.TextIOWrapper, io.BufferedWriter, io.FileIO, logging.Logger)
+_NO_MEMORY = (
+    *(io.TextIOWrapper, io.BufferedWriter, io.FileIO, logging.Logger),
+    asyncio.AbstractEventLoop,
+)
 
 
 class State(NamedTuple):
@@ -89,7 +93,7 @@ def inspect_state(agent: Any, model: Any) -> State:
                 state.large.append(item)
             elif is_tensor or issubclass(kind, np.ndarray):
                 digest = hash((digest, str(item.tolist())))
-            elif not issubclass(kind, _LOGS):
+            elif not issubclass(kind, _NO_MEMORY):
                 held = gc.get_referents(item)
                 digest = hash((digest, len(held)))
                 is_code = issubclass(kind, ModuleType | type | FunctionType)

@@ -36,9 +36,8 @@ from pz_agents.sdk.agent_state import (
     list_global_generators,
     remember_generator,
 )
-from pz_agents.sdk.dry_run import Finish, dry_run, give_up
+from pz_agents.sdk.dry_run import Finish, dry_run, give_up, is_event_loops
 from pz_agents.sdk.frozen import FrozenAgent
-from pz_agents.sdk.loading import is_async_agent
 from pz_agents.sdk.sharing import SHARED, SharingWatch
 from pz_agents.types import Episode, Trajectory, Turn
 
@@ -99,7 +98,7 @@ class ChangeWatch:
         self._calls: list[_Call] = []
         self._replies: dict[object, list[Any]] = {}
         self._seconds, self._is_recording = 0.0, True
-        self._clients = [sys.modules[n].Client for n in _HTTP_LIBRARIES if n in sys.modules]
+        self._libraries = [sys.modules[name] for name in _HTTP_LIBRARIES if name in sys.modules]
         self._state = inspect_state(agent, model)
         generators = (*self._state.generators, *list_global_generators())
         self._rewinds = {id(item): remember_generator(item) for item in generators}
@@ -153,56 +152,74 @@ class ChangeWatch:
             return method(items)
         asked: list[object] = []
 
-        def answer(keys: Sequence[object], ask: Callable[[], list[Any]]) -> list[Any]:
+        def note(keys: Sequence[object]) -> None:
             asked.extend(keys)
-            recorded = [self._replies.setdefault(key, []) for key in keys]
-            replies = ask()
-            for same, reply in zip(recorded, replies, strict=True):
-                if getattr(reply, "is_closed", True):  # a stream can be read only once
-                    same.append(reply)
-            return replies
+            for key in keys:
+                self._replies.setdefault(key, [])
 
         self._is_recording, began = False, time.thread_time()  # an error ends the record
-        with self._intercept(answer, lambda: asked.append(None)):
+        with self._intercept(note, lambda way: asked.append(None)):
             result = list(method(items)) if acts else method(items)
         self._calls.append(_Call(items, _read_texts(result) if acts else None, bool(asked)))
         self._seconds += time.thread_time() - began
         self._is_recording = len(self._calls) < _MOST_CALLS and self._seconds < _MOST_SECONDS
         return result
 
-    @contextlib.contextmanager
-    def _intercept(self, answer: Callable[..., Any], on_send: Callable[[], None]) -> Iterator[None]:
-        """Let ``answer`` have the requests to the model, and those of an own HTTP client.
+    def _keep(self, keys: Sequence[object], replies: list[Any]) -> list[Any]:
+        """Record the replies to some requests, and return them."""
+        for key, reply in zip(keys, replies, strict=True):
+            if getattr(reply, "is_closed", True):  # a stream can be read only once
+                self._replies[key].append(reply)
+        return replies
 
-        ``on_send`` is called before anything leaves the process, by a socket or to a new program.
+    @contextlib.contextmanager
+    def _intercept(
+        self,
+        look_up: Callable[[Sequence[object]], list[Any] | None],
+        on_send: Callable[[Any], None],
+    ) -> Iterator[None]:
+        """Let ``look_up`` answer the requests to the model, and those of an own HTTP client.
+
+        Those that it does not answer are sent and recorded. ``on_send`` gets the socket or the new
+        program before anything leaves the process by it.
         """
 
         def wrap_way_out(method: Any) -> Any:
-            def wrapped(*arguments: Any, **options: Any) -> Any:
-                on_send()
-                return method(*arguments, **options)
+            def wrapped(way: Any, *arguments: Any, **options: Any) -> Any:
+                on_send(way)
+                return method(way, *arguments, **options)
 
             return wrapped
 
         def wrap_send(send: Any) -> Any:
             def wrapped(client: Any, request: Any, **options: Any) -> Any:
-                key = (str(request.url), request.read())
-                return answer([key], lambda: [send(client, request, **options)])[0]
+                keys = [(str(request.url), request.read())]
+                return (look_up(keys) or self._keep(keys, [send(client, request, **options)]))[0]
+
+            return wrapped
+
+        def wrap_async_send(send: Any) -> Any:
+            async def wrapped(client: Any, request: Any, **options: Any) -> Any:
+                keys = [(str(request.url), await request.aread())]
+                if replies := look_up(keys):
+                    return replies[0]
+                return self._keep(keys, [await send(client, request, **options)])[0]
 
             return wrapped
 
         with contextlib.ExitStack() as stack:
             for owner, name in _WAYS_OUT:
                 stack.enter_context(patch.object(owner, name, wrap_way_out(getattr(owner, name))))
-            for client in self._clients:
-                stack.enter_context(patch.object(client, "send", wrap_send(client.send)))
+            for http in self._libraries:
+                for client, wrap in ((http.Client, wrap_send), (http.AsyncClient, wrap_async_send)):
+                    stack.enter_context(patch.object(client, "send", wrap(client.send)))
             # An agent's own `model` may be any object, with any `generate`.
             is_ours = any(is_pz_module(kind.__module__) for kind in type(self._model).__mro__)
             if is_ours and (generate := getattr(self._model, "generate", None)):
 
                 def wrapped(requests: Sequence[Any]) -> Any:
                     keys = [np.asarray(request.prompt_ids).tobytes() for request in requests]
-                    return answer(keys, lambda: generate(requests))
+                    return look_up(keys) or self._keep(keys, generate(requests))
 
                 stack.enter_context(patch.object(self._model, "generate", wrapped))
             yield
@@ -217,14 +234,18 @@ class ChangeWatch:
                 item.seed(number) if isinstance(item, random.Random) else item.random_raw(number)
         left = self._replies
 
-        def answer(keys: Sequence[object], ask: object) -> list[Any]:
+        def answer(keys: Sequence[object]) -> list[Any]:
             for key in keys:
                 if not left.get(key):  # one that failed at first is no new request
                     finish(None if key in left else key)
             return [left[key].pop(0) if left[key][1:] else left[key][0] for key in keys]
 
+        def refuse(way: Any) -> None:
+            if not is_event_loops(way):
+                give_up()
+
         # A loaded agent that is called with an old info cannot find its episode.
-        with self._intercept(answer, give_up), patch.object(calling, "get_episodes", give_up):
+        with self._intercept(answer, refuse), patch.object(calling, "get_episodes", give_up):
             return self._repeat(self.watched, f"again{number}/")
 
     def _repeat(self, agent: Any, prefix: str) -> object:
@@ -253,8 +274,7 @@ def watch_changes(agent: Any, model: Any) -> Any:
         SharingWatch(agent)
     if is_pz_module(find_code(agent).__module__ or "") or isinstance(agent, PlaysEpisodes):
         return agent
-    # The first runs no code of the user's, and the second's requests cannot be replayed.
-    if declares_interleaving(agent) or is_async_agent(agent):
+    if declares_interleaving(agent):  # it runs no code of the user's
         return agent
     try:
         return ChangeWatch(agent, model)

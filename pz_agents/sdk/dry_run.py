@@ -13,6 +13,8 @@ import logging
 import os
 import resource
 import signal
+import socket
+import stat
 import sys
 import threading
 import warnings
@@ -21,6 +23,7 @@ from multiprocessing import Pipe
 from pathlib import Path
 from typing import Any, NoReturn
 
+from pz_agents._event_loop import open_loop
 from pz_envs._file_journal import stop_journal
 from pz_envs.datasets import _cache_path
 
@@ -71,6 +74,12 @@ def give_up(*_: object) -> NoReturn:
     os._exit(1)
 
 
+def is_event_loops(item: object) -> bool:
+    """Return whether ``item`` is a socket of the dry run's event loop; it has no other live one."""
+    number = item.fileno() if isinstance(item, socket.socket) else -1
+    return number >= 0 and stat.S_ISSOCK(os.fstat(number).st_mode)
+
+
 def _list_mapped_files() -> set[str]:
     """Return the files that a fork could change through memory; only Linux tells.
 
@@ -95,6 +104,7 @@ def _isolate(result_descriptor: int) -> None:
     sys.stdout = sys.stderr = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115
     for descriptor in set(map(int, os.listdir("/dev/fd"))) - {result_descriptor}:
         os.dup2(sys.stdout.fileno(), descriptor)
+    open_loop()  # for coroutines; it needs descriptors, which are refused from here on
     files = _FileGuard()
     vars(builtins).update(input=give_up, open=files.open)
     vars(io).update(open=files.open)

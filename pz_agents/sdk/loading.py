@@ -330,11 +330,6 @@ class _FunctionAgent(CallableAgent):
         return [await_in_owner(reply) if inspect.isawaitable(reply) else reply for reply in replies]
 
 
-def is_async_agent(agent: Any) -> bool:
-    """Return whether ``load_agent`` has made the agent of an ``async`` function."""
-    return isinstance(agent, _FunctionAgent) and _is_async(agent._function)
-
-
 def _is_async(function: Any) -> bool:
     return any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
 

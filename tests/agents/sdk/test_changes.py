@@ -437,3 +437,37 @@ def test_an_agent_does_not_wait_for_the_answer_to_a_dropped_line():
     agent = Logging(draw)
     with subprocess.Popen(echo, **pipes) as agent.engine:
         assert not is_marked(agent, episodes=2)
+
+
+ASYNC = """
+import asyncio, openai
+from pz_agents.models import GenerateRequest
+
+def make(model, client, remembers):
+    own, seen = openai.AsyncOpenAI(base_url=URL, api_key="none"), []
+
+    async def agent(observation, info):
+        seen.append(observation)
+        number = len(seen) * remembers
+        messages = [{"role": "user", "content": f"{observation} {number}"}]
+        if client == "openai":
+            await own.chat.completions.create(model="m", messages=messages)
+        elif client == "pz":
+            await asyncio.to_thread(model.generate, [GenerateRequest(model.render(messages), 8, 0)])
+        await asyncio.sleep(0)
+        return info["admissible_commands"][number > 1]
+
+    return agent
+"""
+
+
+@pytest.mark.parametrize("client", ["none", "pz", "openai"])
+@pytest.mark.parametrize("remembers", [False, True])
+def test_an_async_function_is_judged_like_any_other(api, tmp_path, client, remembers):
+    (tmp_path / "mine.py").write_text(ASYNC.replace("URL", repr(api.spec.partition("@")[2])))
+    model, paid = load_model(api.spec), []
+    kwargs = {"client": client, "remembers": remembers}
+    agent = load_agent(f"{tmp_path}/mine.py:make", model=model, kwargs=kwargs)
+    result = check(agent, model, 3, 3, lambda: paid.append(len(api.seen)))
+    assert result == (CHANGED if remembers else "")
+    assert paid == [len(api.seen)]
