@@ -40,7 +40,7 @@ from pz_agents.sdk.frozen import FrozenAgent, Learner, check_learns, check_takes
 from pz_agents.sdk.learning import call_method, read_stats, save_learner
 from pz_agents.sdk.loading import BUILT_IN, is_program, load_object
 from pz_agents.sdk.object_names import name_of
-from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost, list_names
+from pz_agents.sdk.round_trip import describe_lost, hash_attributes, list_lost
 from pz_agents.sdk.sharing import SHARED, SharingWatch
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_config_json, read_json, write_json
@@ -142,7 +142,6 @@ class LearnTrainer(Trainer):
         is_users = not is_pz_module(type(self._learner.blank).__module__)
         self._checked_steps = {done + 1, done + 2, settings.steps} if is_users else set()
         self._watch: SharingWatch | None = None
-        self._lost: set[str] = set()
         decode = getattr(self._learner.model, "decode", str)
         self._sample = RolloutSample(folder, done, settings.steps, decode)
         self._kept = KeptSlots()
@@ -240,13 +239,9 @@ class LearnTrainer(Trainer):
         return self._play_tests(self._start, numbers) if is_kept else []
 
     def list_caveats(self) -> list[str]:
-        """Return a sentence each if the copies share a memory, or lose what was learned."""
-        caveats = []
-        if self._shares_memory:
-            caveats.append("The agent's copies share a memory: one test episode can teach another.")
-        if self._lost:
-            caveats.append(f"`save` and `load` lose {list_names(self._lost)}.")
-        return caveats
+        """Return a sentence if the copies share a memory."""
+        shared = "The agent's copies share a memory: one test episode can teach another."
+        return [shared] if self._shares_memory else []
 
     def save(self, folder: Path) -> None:
         """Write the agent's folder and the settings as the policy, and the counters."""
@@ -291,10 +286,8 @@ class LearnTrainer(Trainer):
 
     def _check_round_trip(self, before: Mapping[str, int], learned: Mapping[str, int]) -> None:
         with self._learner.restore(self._state.folder, training=True) as loaded:
-            lost = set(list_lost(before, learned, loaded)) - self._lost
-        if lost:
-            self._lost |= lost
-            _logger.warning("%s", describe_lost(lost))
+            if lost := list_lost(before, learned, loaded):
+                raise AgentError(describe_lost(lost))
 
     def _play_tests(self, state: Path, numbers: Sequence[int]) -> list[Trajectory]:
         settings = self.settings

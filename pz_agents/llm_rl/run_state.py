@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from pz_agents.algorithms import Algorithm
 from pz_agents.algorithms.state import StateFactory
 from pz_agents.config import Settings
-from pz_agents.errors import AlgorithmError
+from pz_agents.errors import AgentError, AlgorithmError
 from pz_agents.models import MEMORY_FOLDER
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk.agent_state import seed_global_generators
@@ -233,12 +233,11 @@ def _write(files: Files, path: str, folder: Path) -> None:
 def _check_round_trip(
     part: _Part, saved: Files, before: Mapping[str, int], learned: Mapping[str, int]
 ) -> None:
-    """Look for attributes that ``learn`` has changed, and that the ``saved`` files lack.
-
-    An agent gets a warning, since its attribute may be a cache.
+    """Refuse attributes that ``learn`` has changed, and that the ``saved`` files lack.
 
     Raises:
         AlgorithmError: an algorithm's state has one.
+        AgentError: an agent has one.
     """
     if learned == before:
         return
@@ -247,7 +246,5 @@ def _check_round_trip(
         with part.factory.restore(Path(folder), training=True) as loaded:
             lost = list_lost(before, learned, loaded)
     if lost:
-        message = f"{part.factory.name}: {describe_lost(lost)}"
-        if isinstance(part.factory, StateFactory):
-            raise AlgorithmError(message)
-        warn_once(message)
+        error = AlgorithmError if isinstance(part.factory, StateFactory) else AgentError
+        raise error(f"{part.factory.name}: {describe_lost(lost)}")

@@ -12,7 +12,7 @@ import random
 import sys
 import warnings
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from typing import Any
 
 import numpy as np
@@ -38,18 +38,23 @@ def hash_attributes(agent: Any, names: Iterable[str] | None = None) -> dict[str,
 
 
 def list_lost(before: Mapping[str, int], learned: Mapping[str, int], loaded: Any) -> list[str]:
-    """Return the attributes that learning has changed, and that differ in the ``loaded`` agent."""
-    changed = [name for name in learned if learned[name] != before.get(name)]
+    """Return the attributes that learning has changed, and that differ in the ``loaded`` agent.
+
+    Those that it names in ``cache_attributes`` may be lost.
+    """
+    caches = getattr(loaded, "cache_attributes", ())
+    caches = [caches] if isinstance(caches, str) else caches
+    changed = [name for name in learned if learned[name] != before.get(name) and name not in caches]
     restored = hash_attributes(loaded, changed)
     return [name for name in changed if restored.get(name) != learned[name]]
 
 
-def describe_lost(names: Iterable[str]) -> str:
+def describe_lost(names: Collection[str]) -> str:
     """Return the message about attributes that ``list_lost`` has found."""
     return (
         f"`learn` changed {list_names(names)}, which `save` and `load` do not restore. Every step "
-        "and episode gets a new object, so that change is lost. Save it, or keep it in a local "
-        "variable"
+        "and episode gets a new object, so that change is lost. Save it. If it is only a cache, "
+        f"give the class the attribute cache_attributes = {sorted(names)}"
     )
 
 

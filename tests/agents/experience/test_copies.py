@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 import torch
 
 from pz_agents import train
+from pz_agents.errors import AgentError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk.changes import describe_change, watch_changes
@@ -72,6 +74,9 @@ class Forgetful(Learning):
     def load(self, folder):
         super().load(folder)
         self.seen = []
+
+class Caching(Forgetful):
+    cache_attributes = ["seen"]
 
 class Network(Learning):
     def __init__(self):
@@ -156,10 +161,11 @@ def test_larger_verdict_measures_the_start_again():
     assert not read_warnings(Path("run"))
 
 
-def test_run_names_a_lost_attribute():
-    run("Forgetful")
-    [warning] = read_warnings(Path("run"))
-    assert warning.startswith("`learn` changed `seen`, which")
+def test_run_refuses_a_lost_attribute_unless_it_is_a_cache():
+    with pytest.raises(AgentError, match=r"`learn` changed `seen`.*cache_attributes = \['seen'\]"):
+        run("Forgetful")
+    shutil.rmtree("run")
+    assert (run("Caching") / "agent").is_dir()
 
 
 @pytest.mark.parametrize(

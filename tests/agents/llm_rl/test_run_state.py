@@ -59,6 +59,15 @@ SCALE = 1
 MINE = grpo.GRPO._replace(program=program, credit=credit, state=Level)
 """
 
+LOSING = """
+class Losing(Noting):
+    def learn(self, trajectories):
+        self.lost = 1
+
+class Caching(Losing):
+    cache_attributes = ("lost",)
+"""
+
 NOTING = """
 from dataclasses import replace
 from pz_agents.prompting import ZeroShot
@@ -184,6 +193,14 @@ def test_run_refuses_a_lost_attribute(settings, tmp_path):
     (tmp_path / "mine.py").write_text(lossy)
     with pytest.raises(AlgorithmError, match="the state Level: `learn` changed `lost`"):
         train(settings(steps=1), tmp_path / "run")
+
+
+def test_run_refuses_what_an_agent_does_not_save_unless_it_is_a_cache(settings, tmp_path):
+    (tmp_path / "noting.py").write_text(NOTING + LOSING)
+    with pytest.raises(AgentError, match="Losing: `learn` changed `lost`"):
+        train(settings(agent=f"{tmp_path}/noting.py:Losing", steps=1), tmp_path / "lost")
+    train(settings(agent=f"{tmp_path}/noting.py:Caching", steps=1), tmp_path / "run")
+    assert column(tmp_path / "run", "step") == [1]
 
 
 @pytest.mark.parametrize("algorithm", ["grpo", "sft"])
