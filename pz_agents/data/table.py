@@ -24,6 +24,7 @@ from pz_envs._records.splits import Selection, question_key, select_split
 from pz_envs.errors import DataError
 from pz_envs.mathqa._answers import PADDED_NOTE
 from pz_envs.mathqa.questions import KNOWN_COLUMNS
+from pz_envs.mathqa.task_parts import UnreadParts
 
 Purpose = Literal["imitate", "grade", "ask", "any"]
 """What rows must hold: a reply to learn; a question with its answer; a question; any of these."""
@@ -167,11 +168,13 @@ def _read_table(files: Source, source: DataSource, purpose: Purpose) -> Table:
     names = (source.input, *source.input.split("+"), source.output)
     named = {normalize_name(name) for name in names if name}
     shorten = functools.cache(os.path.basename)
+    unread = UnreadParts()
+    checks_parts = purpose in ("grade", "ask") and source.input == "prompt" and source.join_columns
     for record in files.scan(KNOWN_COLUMNS | named):
         name = f"{shorten(record.file)}:{record.number}"
         try:
             columns = Columns(record.row, joins=source.join_columns, readings=readings)
-            answers = _check_row(table, record, columns, name, source, purpose)
+            question = _check_row(table, record, columns, name, source, purpose)
         except layouts.UnwantedRowError as error:
             table.skipped.add(f"skipped, because {error}", name)
         except RowError as error:
@@ -184,12 +187,17 @@ def _read_table(files: Source, source: DataSource, purpose: Purpose) -> Table:
             packed = pickle.dumps(record.row)
             entry = Entry(shorten(record.file), record.number, packed, source.join_columns)
             table.entries.append(entry)
+            answers = question.answers if question else ()
+            if question and checks_parts:
+                unread.add(name, columns, question.system + question.text, answers)
             golds.update(answer[:4] for answer in answers or ("",))  # numbers have up to 3 digits
     if len(errors) > source.skip:
         text = _describe_errors(errors, source.skip, has_good_rows=bool(table.entries))
         raise _UnreadableRowsError(text, kinds)
     if not table.entries:
         raise DataError(". ".join((f"{source.path} has no rows to use", *table.skipped.lines())))
+    asked = next(iter(table.layouts)).partition("/")[0]
+    unread.check(f"To show it, set input={asked}+{{}}. To ask without it, set join_columns=false")
     if are_padded_numbers(golds):
         table.entries = [entry._replace(is_number=True) for entry in table.entries]
         del table.changed.counts[PADDED_NOTE]
@@ -207,8 +215,12 @@ def read_row(
 
 def _check_row(
     table: Table, record: Record, columns: Columns, name: str, source: DataSource, purpose: Purpose
-) -> tuple[str, ...]:
-    """Read a row, add what was found to the table, and return its answers; raises RowError."""
+) -> layouts.Question | None:
+    """Read a row, add what was found to the table, and return it if it is a question.
+
+    Raises:
+        RowError: it cannot be read.
+    """
     if record.problem is not None:
         raise RowError(record.problem)
     example = read_row(columns, source, purpose)
@@ -222,7 +234,7 @@ def _check_row(
     if len(columns.used) < len(record.row) and len(table.unused) < 100:
         filled = (key for key, value in record.row.items() if value is not None)
         table.unused.update({key: None for key in filled if key not in columns.used})
-    return example.answers if isinstance(example, layouts.Question) else ()
+    return example if isinstance(example, layouts.Question) else None
 
 
 def _describe_errors(errors: list[tuple[str, str]], skip: int, *, has_good_rows: bool) -> str:

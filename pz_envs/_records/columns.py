@@ -2,6 +2,7 @@
 
 import functools
 import math
+import re
 from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
@@ -12,6 +13,14 @@ from pz_envs.errors import did_you_mean
 
 QUESTION_COLUMNS = ("prompt", "problem", "question", "query", "instruction", "input")
 """Where a row may have its question, in order."""
+
+OPTION_COLUMN = re.compile(
+    r"(?:(?:option|choice|ending)_?|op|sol|answer_?(?=[a-j]))([a-j0-9])|([a-j])"
+)
+"""The name of a column with one option. Either group is its label."""
+
+WRONG_COLUMN = re.compile(r"(?:(?:incorrect|wrong)_?(?:answer|option|choice)?|distractor)s?_?\d*")
+"""The name of a column with wrong answers."""
 
 
 def normalize_name(name: str) -> str:

@@ -13,11 +13,11 @@ import itertools
 import re
 import warnings
 import zipfile
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from pz_envs._records.columns import normalize_name
+from pz_envs._records.columns import OPTION_COLUMN, QUESTION_COLUMNS, WRONG_COLUMN, normalize_name
 from pz_envs._records.record import (
     MAX_DOCUMENT_BYTES,
     MAX_FILE_BYTES,
@@ -37,7 +37,9 @@ _BATCH_ROWS = 256
 _EXTRA = "pz-envs[data]"
 _MESSAGE_COLUMNS = ("messages", "conversations", "conversation", "prompt", "completion", "tools")
 _SEPARATORS = ",\t;|"
-_NO_VALUE = re.compile(r"nan|NaN|#(?:N/A|DIV/0!|VALUE!|REF!|NUM!|NULL!|ERROR!)")
+_NO_VALUE = frozenset(
+    ("nan", "NaN", "#N/A", "#DIV/0!", "#VALUE!", "#REF!", "#NUM!", "#NULL!", "#ERROR!")
+)
 _TEXT_FORMULA = re.compile(r'="([^"]*)"')
 _COMMA_NUMBER = re.compile(r"[-+]?[0-9]+(?P<groups>(?:[.'\s][0-9]{3})*),[0-9]+")
 _TOTAL = re.compile(r"(?:grand |sub ?)?(?:totals?|sum):?", re.IGNORECASE)
@@ -115,7 +117,7 @@ def _read_csv(path: Path, separator: str) -> Iterator[tuple[int, Cells]]:
 
 def _read_text_cell(cell: str, separator: str) -> str | None:
     text = cell if "\n" in cell else cell.strip()
-    if not text or _NO_VALUE.fullmatch(text):
+    if not text:
         return None
     if formula := _TEXT_FORMULA.fullmatch(text):
         return formula[1]
@@ -230,7 +232,7 @@ def _name_cells(
 def _is_filler(cells: Cells) -> bool:
     """Return whether a row is empty, or is the fence around text copied from Markdown."""
     is_fence = len(cells) == 1 and re.fullmatch(r"```\w*", str(cells[0])) is not None
-    return is_fence or all(cell is None for cell in cells)
+    return is_fence or all(cell is None or cell in _NO_VALUE for cell in cells)
 
 
 def _is_total(cells: Cells) -> bool:
@@ -252,7 +254,7 @@ def _check_names(place: str, names: Iterable[str]) -> None:
 
 def _make_row(names: Sequence[str], cells: Cells, known: Collection[str]) -> dict[str, Any]:
     width = max((index + 1 for index, name in enumerate(names) if name), default=0)
-    if any(cell is not None for cell in cells[width:]):
+    if any(cell is not None and cell not in _NO_VALUE for cell in cells[width:]):
         raise RowError(
             f"the row has more cells than the {width} columns of the header. Name every column, "
             "and put a cell that holds the separator in quotes"
@@ -260,12 +262,28 @@ def _make_row(names: Sequence[str], cells: Cells, known: Collection[str]) -> dic
     for cell in cells:
         if isinstance(cell, str):
             check_characters(cell)
-    # `#NAME?` is no question and no answer, but MMLU has it as an option.
-    return {
-        name: None if cell == "#NAME?" and normalize_name(name) in known else cell
-        for name, cell in itertools.zip_longest(names, cells)
-        if name
-    }
+    row = {name: cell for name, cell in itertools.zip_longest(names, cells) if name}
+    if marks := [name for name, cell in row.items() if cell in _NO_VALUE or cell == "#NAME?"]:
+        row |= {name: None for name in marks if _is_missing(name, row, known)}
+    return row
+
+
+def _is_missing(name: str, row: Mapping[str, Any], known: Collection[str]) -> bool:
+    """Return whether a cell such as `NaN` stands for no value.
+
+    It is text in an option, and in an answer that names that option.
+    """
+    options = [key for key in row if _holds_option(normalize_name(key))]
+    if name in options and len(options) > 1:
+        return False
+    if (plain := normalize_name(name)) not in known:
+        return bool(row[name] != "#NAME?")
+    is_answer = plain not in QUESTION_COLUMNS and any(row[key] == row[name] for key in options)
+    return not is_answer
+
+
+def _holds_option(name: str) -> bool:
+    return bool(OPTION_COLUMN.fullmatch(name) or WRONG_COLUMN.fullmatch(name))
 
 
 def scan_parquet(file: Path | BinaryIO) -> Iterator[Record]:

@@ -18,7 +18,9 @@ from typing import Any, NamedTuple
 
 from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS
 from pz_envs._records.columns import (
+    OPTION_COLUMN,
     QUESTION_COLUMNS,
+    WRONG_COLUMN,
     Columns,
     is_empty,
     list_names,
@@ -39,10 +41,6 @@ LABEL_COLUMNS = ("label", "correct", "gold", "answer_index", "answer_idx")
 _INDEX_COLUMNS = ("label", "answer_index", "answer_idx")
 _ALPHABET = string.ascii_uppercase
 _LETTERS = (*_ALPHABET, *map("".join, itertools.product(_ALPHABET, repeat=2)))
-_OPTION_COLUMN = re.compile(
-    r"(?:(?:option|choice|ending)_?|op|sol|answer_?(?=[a-j]))([a-j0-9])|([a-j])"
-)
-_WRONG_COLUMN = re.compile(r"(?:(?:incorrect|wrong)_?(?:answer|option|choice)?|distractor)s?_?\d*")
 _WRITTEN_OUT = re.compile(r"\W*a ?[).:].*?\Wb ?[).:]", re.IGNORECASE | re.DOTALL)
 
 
@@ -230,7 +228,8 @@ def _read_labelled(
         items = [by_label.get(label.upper()) for label in values]
         return _read_list(items, name, columns, output, is_cell=True)
     has_letters = all(label in _ALPHABET for label in by_label)
-    letter_of = dict(zip(by_label, by_label if has_letters else _LETTERS, strict=False))
+    pairs = zip(map(str.upper, values), _LETTERS, strict=False)  # a missing option keeps its letter
+    letter_of = {label: label if has_letters else key for label, key in pairs if label in by_label}
     by_letter = {letter_of[label]: text for label, text in by_label.items()}
     letter_of |= {letter: letter for letter in by_letter}
     return Options(by_letter, letter_of, by_label) if by_label else None
@@ -268,7 +267,7 @@ def _find_option_columns(columns: Columns) -> dict[str, Any]:
 @functools.lru_cache(maxsize=256)
 def _index_option_columns(names: tuple[str, ...]) -> dict[str, str]:
     """Return the names of the option columns by label, if the labels follow each other."""
-    matches = ((_OPTION_COLUMN.fullmatch(normalize_name(name)), name) for name in names)
+    matches = ((OPTION_COLUMN.fullmatch(normalize_name(name)), name) for name in names)
     keys = dict(sorted((match[1] or match[2], name) for match, name in matches if match))
     labels = "".join(keys)
     is_run = labels in string.digits or string.ascii_lowercase.startswith(labels)
@@ -277,7 +276,7 @@ def _index_option_columns(names: tuple[str, ...]) -> dict[str, str]:
 
 @functools.lru_cache(maxsize=256)
 def _index_wrong_columns(names: tuple[str, ...]) -> list[str]:
-    return [name for name in names if _WRONG_COLUMN.fullmatch(normalize_name(name))]
+    return [name for name in names if WRONG_COLUMN.fullmatch(normalize_name(name))]
 
 
 def _peek_gold(columns: Columns, output: str | None) -> tuple[str, Any]:

@@ -27,7 +27,7 @@ from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.mathqa import questions
 from pz_envs.mathqa._answers import PADDED_NOTE, describe_answers, final_answer
-from pz_envs.mathqa.task_parts import note_left_out
+from pz_envs.mathqa.task_parts import UnreadParts, note_left_out
 from pz_envs.seeding import derive_seed
 
 TEXT_COLUMNS = ("problem", "question", "prompt", "query", "instruction", "input")
@@ -124,7 +124,7 @@ def load_set(name: str, split: str | None) -> tuple[Problem, ...]:
     prefix = f"math/{name}" + (
         f"/{split}" if len(chosen.files) > 1 and not chosen.split_here else ""
     )
-    problems = _load(cast(Source, find_source(str(path))), prefix).problems
+    problems = _load(cast(Source, find_source(str(path))), prefix, is_published=True).problems
     return _side_of(problems, split) if chosen.split_here else problems
 
 
@@ -168,11 +168,12 @@ def _select(source: Source, split: Split, strict: bool) -> Selection[Problem]:
 
 
 @locked_cache(16)
-def _load(source: Source, prefix: str) -> _Contents:
+def _load(source: Source, prefix: str, *, is_published: bool = False) -> _Contents:
     problems: dict[str, Problem] = {}
     keys, parts, conflicts = [], [], []
     readings: set[tuple[str, bool]] = set()
     notes: dict[str, list[str]] = {}
+    unread = UnreadParts()
     for record in source.scan(questions.KNOWN_COLUMNS):
         try:
             if record.problem is not None:
@@ -181,6 +182,7 @@ def _load(source: Source, prefix: str) -> _Contents:
             text, (answer, *aliases), key = _read_problem(columns)
         except RowError as error:
             raise DataError(f"{record.place}: {error}") from None
+        unread.add(record.place, columns, text, [answer, *aliases])
         if text not in problems:
             keys.append(key)
             parts.append(record.part)
@@ -192,6 +194,8 @@ def _load(source: Source, prefix: str) -> _Contents:
             conflicts.append(record.place)
     if not problems:
         raise DataError(f"{source.name} holds no problems")
+    if not is_published:
+        unread.check("Call that column `context`, or delete it")
     if are_padded_numbers({problem.answer for problem in problems.values()}):
         notes.pop(PADDED_NOTE, None)
         for text, problem in problems.items():

@@ -1,16 +1,22 @@
 """Joins the columns over which a row spreads its task: instruction, passage, question, options.
 
-``note_left_out`` names any other column whose text the model may need.
+``note_left_out`` names any other column whose text the model may need. ``UnreadParts`` finds
+a column that it must need, since the answers depend on it.
 """
 
+import functools
 import json
 import re
+from collections import Counter
 from collections.abc import Sequence
+from typing import Any
 
 from pz_envs._records.answers import REPLY_COLUMNS
-from pz_envs._records.columns import Columns, is_empty, normalize_name, read_text
+from pz_envs._records.columns import Columns, is_empty, list_names, normalize_name, read_text
 from pz_envs._records.messages import Message, holds_messages
 from pz_envs._records.record import excerpt
+from pz_envs.errors import DataError
+from pz_envs.mathqa._answers import final_answer
 from pz_envs.mathqa.options import OPTION_COLUMNS, Options, read_options, write_options
 
 PASSAGE_COLUMNS = (
@@ -24,6 +30,13 @@ _NEVER_SHOWN = re.compile(
     r"categor|subject|topic|revis|valid|writer|(?:^|_)(?:id|type|cot|info|meta|metadata)$|"
     r"^other$|_n?ev_\d$"  # AGIEval's sources and solutions; the comments of GPQA's validators
 )
+_NO_PART = re.compile(
+    r"answer|solution|rationale|explanation|reasoning|thought|rejected|chosen|^unnamed|^split$|"
+    r"(?:^|_)(?:u{0,2}id|qid|idx|index|cot)$"
+)
+"""Columns that go with a row's answer or number it, so they differ wherever the answers do."""
+_MANY_ROWS = 0.25
+"""A column such as `topic` or `source` counts only if it decides this share of the rows."""
 _LONG_TEXT = re.compile(r"(?:\S+\s+){3}\S|[\u0e00-\u0e7f\u3040-\u9fff]{8}")
 
 
@@ -117,3 +130,50 @@ def note_left_out(columns: Columns, name: str, messages: Sequence[Message]) -> N
                 f"with text in the column {excerpt(key)}, which the model is not shown "
                 f"(input={plain_name}+{name} shows it)"
             )
+
+
+class UnreadParts:
+    """Finds an unread column of a file in which equal questions with different answers differ."""
+
+    def __init__(self) -> None:
+        self._first: dict[int, tuple[str, Sequence[str], dict[str, Any]]] = {}
+        self._counts: Counter[str] = Counter()
+        self._places: dict[str, str] = {}
+        self._rows = 0
+
+    def add(self, place: str, columns: Columns, question: str, answers: Sequence[str]) -> None:
+        """Compare a row that was read with the first one that had its ``question``."""
+        self._rows += 1
+        names = [
+            name for name in _list_possible_parts(tuple(columns.row)) if name not in columns.used
+        ]
+        if not (names and answers):
+            return
+        unread = {name: columns.row[name] for name in names if not is_empty(columns.row[name])}
+        first_place, golds, first = self._first.setdefault(hash(question), (place, answers, unread))
+        if golds == answers or {*map(final_answer, golds)} & {*map(final_answer, answers)}:
+            return
+        for name in first | unread:
+            if first.get(name) != unread.get(name):
+                self._counts[name] += 1
+                self._places.setdefault(name, f"{first_place} and {place}")
+
+    def check(self, advice: str) -> None:
+        """Raise DataError if the file has such a column; ``advice`` has ``{}`` for their names."""
+        names = [
+            name
+            for name, count in self._counts.items()
+            if count >= _MANY_ROWS * self._rows or not _NEVER_SHOWN.search(normalize_name(name))
+        ]
+        if names:
+            raise DataError(
+                f"{self._places[names[0]]} have the same question and different answers. They "
+                f"differ in {list_names(names)}, which the model would not be shown. "
+                + advice.replace("{}", "+".join(map(normalize_name, names)))
+            )
+
+
+@functools.lru_cache(maxsize=256)
+def _list_possible_parts(names: tuple[str, ...]) -> list[str]:
+    plain = {name: normalize_name(name) for name in names}
+    return [n for n in names if plain[n] not in REPLY_COLUMNS and not _NO_PART.search(plain[n])]

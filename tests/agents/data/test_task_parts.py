@@ -1,5 +1,6 @@
 """Passages and options reach the model, and gold answers are read in the usual layouts."""
 
+import contextlib
 import json
 
 import pytest
@@ -8,6 +9,7 @@ from pz_agents.data import Questions
 from pz_agents.data.mixture import read_chat
 from pz_agents.data.settings import DataSource
 from pz_agents.data.table import select_rows
+from pz_envs import make_env
 from pz_envs.errors import DataError
 
 COLOURS = ["red", "blue", "green"]
@@ -181,3 +183,40 @@ def test_class_zero_is_kept(write, reply_column, purpose):
     rows = [{"prompt": f"R{n}", "label": n % 2, reply_column: COLOURS[n % 2]} for n in range(4)]
     table, selection = select_rows(DataSource(path=write(*rows)), "all", purpose)
     assert (len(selection.items), table.skipped.lines()) == (4, [])
+
+
+def list_programs(column, count=8):
+    return [{"question": "Its output?", column: f"print({n})", "answer": n} for n in range(count)]
+
+
+@pytest.mark.parametrize("column", ["code", "n", "source_code", "topic"])
+def test_unread_column_that_decides_the_answers_is_refused(write, column):
+    path = write(*list_programs(column))
+    with pytest.raises(DataError, match=rf"a.jsonl:1 and a.jsonl:2 .* input=question\+{column}"):
+        Questions(path)
+    with pytest.raises(DataError, match=f"differ in {column}, "):
+        make_env("pz/Math-v0", path=path)
+    assert play(path, ["0"], input=f"question+{column}") == ("Its output?\n\nprint(0)", ["0"])
+    assert play(path, [], join_columns=False)[0] == "Its output?"
+
+
+@pytest.mark.parametrize(("column", "is_refused"), [("code", 1), ("source", 0), ("id", 0)])
+def test_one_contradiction_is_refused_unless_only_metadata_differ(write, column, is_refused):
+    others = ({"question": f"{n} + 0?", column: "", "answer": n} for n in range(20))
+    path = write(*others, *list_programs(column, 2))
+    with pytest.raises(DataError, match=column) if is_refused else contextlib.nullcontext():
+        assert len(Questions(path, split="all").task_range) == 22
+
+
+@pytest.mark.parametrize("mark", ["NaN", "nan", "#N/A", "#DIV/0!", "#NAME?"])
+@pytest.mark.parametrize("header", ["A,B,C", "option1,option2,option3"])
+def test_option_that_looks_like_a_missing_value_is_an_option(tmp_path, header, mark):
+    for answer, paid in (("C", "C"), ("B", "B"), (mark, "B")):
+        path = tmp_path / f"{paid}{len(answer)}.csv"
+        path.write_text(f"question,input,{header},answer\nQ?,NaN,one,{mark},two,{answer}\n")
+        assert play(str(path), "ABC") == (f"Q?\n\nA. one\nB. {mark}\nC. two", [paid])
+
+
+def test_empty_option_moves_no_other(tmp_path):
+    (tmp_path / "a.csv").write_text("question,op1,op2,op3,op4,answer\nQ?,one,,two,three,C\n")
+    assert play(str(tmp_path / "a.csv"), ["two", "three"])[1] == ["two"]
