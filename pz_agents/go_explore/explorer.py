@@ -91,7 +91,7 @@ class Explorer:
         self._news.read(start)
         best = graph.last_reward(start)
         self._limit = max(best.depth if best else 0, len(moves)) + HORIZON
-        self._limit = max(self._limit, settings.grow_to)
+        self._limit = max(self._limit, turns if settings.adventure_rules else settings.grow_to)
         self._dull_turns = 0
         self.recorded_command = self._follower.command(start)
 

@@ -24,8 +24,8 @@ class ExploreSettings(Settings):
     its turns. False: only where the recorded path leaves no turns to explore."""
 
     grow_to: int = Field(default=0, ge=0)
-    """A training episode may go on up to this turn, until its `patience` ends. The limit of
-    evaluation and of the stored policy grows from `max_turns`, to 50 turns beyond the best path."""
+    """A training episode may go beyond `max_turns`, up to this turn. The limit of evaluation and
+    of the stored policy then grows too, to 50 turns beyond the best path."""
 
     ignore_counters: bool | None = None
     """Where a place is the whole text, leave out numbers that change with every command, such as a

@@ -21,6 +21,8 @@ def list_rules(run: Draft) -> Iterator[Rule]:
     yield four_bit.qlora
     if "paper" in presets and (NONE in presets or run["variant"] == "plain"):
         yield tasks.paper_turns
+    if "adventure" in presets and (NONE in presets or run["variant"] == "plain"):
+        yield from (tasks.adventure_turns, tasks.turn_limit)
     if NONE in presets:  # only what the starting model and the named presets imply
         yield from (tasks.recorded_tasks, tasks.adventure_lists)
         yield search.search_and_length if trainer else policy.recorded_play
@@ -29,7 +31,7 @@ def list_rules(run: Draft) -> Iterator[Rule]:
     elif trainer in ("planner", TEXT_PRIORZERO):
         yield from _list_text_rules(run)
     elif run["variant"] is None:
-        yield from (tasks.turn_growth, search.game_kind, *_LISTS, tasks.turn_limit)
+        yield from (tasks.adventure_turns, search.game_kind, *_LISTS, tasks.turn_limit)
     elif run["variant"] == "plain":  # pz adds nothing of its own
         yield from (search.bundled_prior, tasks.model_tasks)
         yield from (search.known_prompt, tasks.adventure_lists)
@@ -65,7 +67,7 @@ def _list_latent_rules(run: Draft) -> Iterator[Rule]:
         yield gpus.paper_recipe
     elif is_large(run.model):
         yield search.prior_size
-    yield from (tasks.turn_growth, tasks.turn_limit, search.rewards, search.prior_format)
+    yield from (tasks.adventure_turns, tasks.turn_limit, search.rewards, search.prior_format)
     if run["variant"] == "improve":
         yield from (search.start_heads, search.prior_reader)
     if has_recipe:

@@ -19,6 +19,7 @@ ROUTE_MODELS = ("mini", "mini-prior")
 """The models that the table's `route` is for; the last is taken where none is named."""
 
 _PAPER_TURNS, _PAPER_TURNS_BY_GAME = 100, {"zork1": 500, "acorncourt": 50}
+_ADVENTURE_TURNS = 400
 
 
 def require_model(run: Draft, **stand_in: Any) -> None:
@@ -92,13 +93,19 @@ def turn_limit(run: Draft) -> None:
         run.fill(reason, envs={number: {"max_turns": turns}})
 
 
-def turn_growth(run: Draft) -> None:
-    """Go-Explore's episodes outgrow only the usual turn limit."""
-    section = "frontier" if run["algorithm"] == "graph" else "exploring"
-    if run.is_open("max_turns") or not (section == "frontier" or run["variant"] == "adventure"):
+def adventure_turns(run: Draft) -> None:
+    """Go-Explore gets long episodes, unless the game has a limit of its own."""
+    if not (run.is_open("max_turns") and run.games):
         return
-    if run["max_turns"] != (_choose_limit(run, run.games)[0] or _PAPER_TURNS):
-        run.fill("another `max_turns` holds for all episodes", **{section: {"grow_to": 0}})
+    explores = run["variant"] == "adventure" or run.peek("exploring.adventure_rules")
+    explores = explores or (run["algorithm"] == "graph" and run.games.are_fixed)
+    if explores and all(map(_is_open_ended, run.games)):
+        run.fill("the best path may be long", max_turns=_ADVENTURE_TURNS)
+
+
+def _is_open_ended(game: Game) -> bool:
+    row = catalog.find(game.env)
+    return row.family == "jericho" or not (row.id.startswith("pz/") or find_declared_limit(*game))
 
 
 def _choose_limit(run: Draft, games: Games) -> tuple[int | None, str]:

@@ -171,7 +171,7 @@ def test_the_preset_adventure_brings_wide_lists_to_jericho_alone(algorithm):
     assert zork.env_kwargs == {"admissible_mode": "wide", "fixed_seed": True}
     assert build(env=f"{__name__}:Road").env_kwargs == {}
     section = zork.frontier or zork.exploring
-    assert (section.undo_weight, section.adventure_rules, section.grow_to) == (0.15, True, 400)
+    assert (section.undo_weight, section.adventure_rules, section.grow_to) == (0.15, True, 0)
     if algorithm != "graph":
         plain = build(env="pz/Zork1-v0", preset="exploring").resolved()
         changed = {name for name, value in zork.resolved().items() if value != plain[name]}
@@ -179,6 +179,7 @@ def test_the_preset_adventure_brings_wide_lists_to_jericho_alone(algorithm):
             "preset",
             "env_kwargs",
             "exploring",
+            "max_turns",
             "read_visit",
             "steps",
             "turns_per_step",

@@ -18,11 +18,17 @@ from pz_agents.settings.sources import change_settings
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
 from pz_envs.errors import ConfigError
+from tests.agents.go_explore.test_exploring_rules import Road
 
 LINE, SUMS, ZORK = "pz/NumberLine-v0", "pz/Countdown-v0", "pz/Zork1-v0"
 CRATES, HOUSE, QWEN = "pz_bench.word_games:Crates", "pz/ALFWorld-v0", "Qwen/Qwen2.5-7B-Instruct"
+HALL = f"{__name__}:Hall"
 ALGORITHMS = ("grpo", "raft", "r3l", "ppo", "sft", "priorzero", "priorzero-ppo", "planner")
 PROTOCOLS = json.loads(Path(__file__).with_name("protocols.json").read_text())
+
+
+class Hall(Road):
+    default_max_turns = 20
 
 
 def flatten(settings):
@@ -137,10 +143,15 @@ def test_steps_change_only_the_length(given):
 
 
 @pytest.mark.parametrize("algorithm", ["go-explore", "priorzero", "unizero"])
-@pytest.mark.parametrize(("turns", "grow_to"), [(30, 0), (100, 400), (200, 0)])
-def test_only_the_usual_turn_limit_grows(algorithm, turns, grow_to):
-    settings = resolve({"algorithm": algorithm, "env": ZORK, "max_turns": turns})
-    assert (settings.frontier or settings.exploring).grow_to == grow_to
+@pytest.mark.parametrize("preset", ["", "adventure"])
+@pytest.mark.parametrize(
+    ("env", "typed", "turns"),
+    [(ZORK, None, 400), (ZORK, 100, 100), (HALL, None, 20), (HALL, 20, 20), (HALL, 21, 21)],
+)
+def test_no_turn_limit_grows(algorithm, preset, env, typed, turns):
+    given = {"algorithm": algorithm, "env": env, "preset": preset, "max_turns": typed}
+    settings = resolve({name: value for name, value in given.items() if value})
+    assert (settings.max_turns, (settings.frontier or settings.exploring).grow_to) == (turns, 0)
 
 
 @pytest.mark.parametrize("env", [SUMS, "pz/ScienceWorld-v0"])
