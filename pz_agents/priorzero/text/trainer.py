@@ -27,6 +27,7 @@ from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.planner.learner import PlannerLearner
 from pz_agents.planner.trainer import PlannerTrainer
 from pz_agents.policy_records.trained_tasks import write_trained
+from pz_agents.priorzero.failures import PriorFailures
 from pz_agents.priorzero.model_files import FOLDER, copy_policy
 from pz_agents.priorzero.prior import get_sampled_tokens
 from pz_agents.priorzero.prior_trainer import reserve_runtime
@@ -69,6 +70,7 @@ class TextTrainer(ActingTrainer):
     ) -> None:
         self._explorers: list[GuidedPlannerActor] = []  # play the search's training episodes
         self._collected_tokens = 0
+        self._failures = PriorFailures(settings.guide) if settings.language else None
         with contextlib.ExitStack() as stack:
             runtime = reserve_runtime(settings, folder, runtime, stack)
             if settings.warm_start:
@@ -134,6 +136,8 @@ class TextTrainer(ActingTrainer):
         tokens_before = get_sampled_tokens(self.prior.scorer)
         super().collect(step)
         self._collected_tokens = get_sampled_tokens(self.prior.scorer) - tokens_before
+        if self._failures:
+            self._failures.observe(self._played)
 
     def learn(self, step: int) -> dict[str, float]:
         """Count the episodes, take the search's updates in its phase, and let the phase learn."""

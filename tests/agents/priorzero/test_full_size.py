@@ -154,17 +154,14 @@ def test_two_ranks_on_two_ray_nodes_give_the_update_of_one(micro, tmp_path):
     assert list(tmp_path.glob("two/checkpoints/*/language/shards/*/rank-00001"))
 
 
-def test_a_frozen_prior_that_keeps_failing_ends_the_run_only_on_request(
-    tmp_path, monkeypatch, caplog
-):
+def test_a_frozen_prior_that_keeps_failing_ends_the_run(tmp_path, monkeypatch):
     mute = ScriptedModel(["no list"])
     monkeypatch.setattr("pz_agents.priorzero.prior_trainer.load_model", lambda spec, **_: mute)
-    settings = paper("tiny", steps=3, wm_llm_ratio=1, language={"kind": "generate"})
-    train(settings, tmp_path)
-    assert "set max_failed_collections" in caplog.text
-    with pytest.raises(ModelError, match="in 2 collections in a row"):
-        train(settings.model_copy(update={"steps": 9, "max_failed_collections": 2}), tmp_path)
-    assert (tmp_path / "checkpoints").is_dir()
+    settings = paper("tiny", steps=4, wm_llm_ratio=1, language={"kind": "generate"})
+    with pytest.raises(ModelError, match="in 3 collections in a row"):
+        train(settings, tmp_path)
+    assert len(lines(tmp_path)) == 2
+    train(settings.model_copy(update={"max_failed_collections": None}), tmp_path)
     assert len(lines(tmp_path)) == 4
 
 
