@@ -300,35 +300,33 @@ def build_verdict(
     if not stored.get("after"):
         return None
 
-    def compare_with(player: str, env: str, random: Columns, expert: Columns) -> Comparison:
-        return compare(
-            env,
-            _find_columns(stored.get(player, {}), env),
-            stored["after"][env],
-            random,
-            stored["tasks"][env],
-            stored["trained_tasks"][env],
-            expert=expert,
-        )
+    def compare_alone(player: str, env: str) -> Comparison:
+        """Compare on the episodes that both have played; `minutes` may have cut either's."""
+        alone, whole = _find_columns(stored[player], env), stored["after"][env]
+        count = min(len(values) for columns in (alone, whole) for values in columns.values())
+        alone, whole = ({name: part[name][:count] for name in part} for part in (alone, whole))
+        tasks, trained = stored["tasks"][env][:count], stored["trained_tasks"][env]
+        return compare(env, alone, whole, {}, tasks, trained and min(trained, len(set(tasks))))
 
     envs = list(stored["after"])
     comparisons = tuple(
-        compare_with(
-            "before",
+        compare(
             env,
+            _find_columns(stored.get("before", {}), env),
+            stored["after"][env],
             _find_columns(stored["random"], env),
-            _find_columns(stored.get("expert", {}), env),
+            stored["tasks"][env],
+            stored["trained_tasks"][env],
+            expert=_find_columns(stored.get("expert", {}), env),
         )
         for env in envs
     )
     model_alone = {
-        when: tuple(compare_with(key, env, {}, {}) for env in envs if match_env(stored[key], env))
+        when: tuple(compare_alone(key, env) for env in envs if match_env(stored[key], env))
         for when in ("before", "after")
         if (key := f"model_{when}") in stored
     }
-    warm_start = tuple(
-        compare_with("warm_start", env, {}, {}) for env in stored.get("warm_start", ())
-    )
+    warm_start = tuple(compare_alone("warm_start", env) for env in stored.get("warm_start", ()))
     notes = tuple(stored.get("notes", ()))
     variant = None
     if settings:

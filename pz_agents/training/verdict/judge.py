@@ -418,6 +418,13 @@ class Judge:
             for env, episodes in _group_by_env(played).items()
         }
 
+    def _name_turn_limits(self, played: Sequence[Trajectory]) -> str:
+        """Return the turn limits that these episodes were played with."""
+        limits = {item["env"]: item["turns"] for item in self._stored["evaluations"]}
+        envs = {match_env(limits, episode.env_id) for episode in played}
+        turns = {limits[env] for env in envs if env} or set(limits.values())
+        return " or ".join(map(str, sorted(turns)))
+
     def _list_limits(self, verdict: Verdict, played: Sequence[Trajectory]) -> Iterator[str]:
         """Yield what a reader must know about the figures."""
         yield from self._trainer.list_caveats()
@@ -437,10 +444,9 @@ class Judge:
             )
         for by_game in (False, True):
             if len(cut := _list_cut(played, by_game=by_game)) >= _MANY_CUT * len(played) > 0:
-                turns = max(len(episode.steps) for episode in cut)
-                attempts = len((cut[0].by_attempt or {}).get("success", [0]))
-                limit = f"The turn limit (`max_turns={turns // attempts}`)"
+                limit = f"The turn limit (`max_turns={self._name_turn_limits(cut)}`)"
                 if by_game:
+                    turns = max(len(episode.steps) for episode in cut)
                     limit = f"The game's own limit (at turn {turns} or earlier)"
                 yield f"{limit} cut {len(cut):,} of the trained player's {len(played):,} episodes."
         if stopped := sum(episode.truncated == "stopped" for episode in played):

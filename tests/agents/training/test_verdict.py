@@ -469,3 +469,34 @@ def test_an_outage_before_training_is_no_gain():
     assert not comparison.learned
     assert comparison.before["success"].mean == 1
     assert comparison.after["success"].episodes == 20
+
+
+@pytest.mark.parametrize(("alone", "whole"), [(12, 25), (25, 12)])
+@pytest.mark.parametrize("player", ["model_after", "warm_start"])
+def test_player_does_not_lead_itself_where_minutes_cut_its_episodes(player, alone, whole):
+    def play(count):
+        wins = [int(number >= 10) for number in range(count)]
+        return {"game": {"success": wins, "score": wins}}
+
+    stored = {"step": 1, "after": play(whole), player: play(alone), "random": {}}
+    stored |= {"tasks": {"game": list(map(str, range(whole)))}, "trained_tasks": {"game": 0}}
+    assert "the whole agent: +0.0 % (not clear)" in str(build_verdict(stored))
+
+
+class ShortAtFirst(TextEnv):
+    """The first attempt at a task is lost at once; later ones never end."""
+
+    seed = None
+
+    def _start(self, seed, options):
+        self._task_id, self.is_first, self.seed = "one", seed != self.seed, seed
+        return Outcome("Wait.", 0.0, admissible_commands=("wait",))
+
+    def _advance(self, command):
+        return Outcome("Wait.", 0.0, terminated=self.is_first, admissible_commands=("wait",))
+
+
+def test_turn_limit_is_named_as_set_where_attempts_differ_in_length(tmp_path, no_plots):
+    values = {"algorithm": "graph", "env": f"{__name__}:ShortAtFirst", "turns_per_step": 4}
+    values |= SMALL | {"max_turns": 15, "verdict_episodes": 8, "env_kwargs": {"attempts": 3}}
+    assert "(`max_turns=15`) cut" in str(train(settings_of(values), tmp_path).verdict)
