@@ -9,6 +9,7 @@ import filecmp
 import fnmatch
 import itertools
 import logging
+import math
 import os
 import shlex
 import tempfile
@@ -29,6 +30,7 @@ from pz_bench.matrix.labels import tasks_of
 from pz_bench.matrix.loading import find_published_store, matrix_names
 from pz_bench.matrix.names import covers_env
 from pz_bench.matrix.suites import find_suite
+from pz_bench.runner.evaluation import LIMITS
 from pz_bench.scores import STARTING_POINT
 from pz_bench.store.merge import _merge_suite, merge
 from pz_bench.store.pack import unpack
@@ -52,8 +54,18 @@ class Column:
 
     @property
     def spec(self) -> CellSpec:
-        """The cell whose tasks and limits a new row gets."""
+        """The cell whose tasks a new row gets."""
         return self.cells[0].spec
+
+    @property
+    def limits(self) -> dict[str, Any]:
+        """The episodes and limits that most cells have; of equally common ones, the highest."""
+
+        def choose(name: str) -> Any:
+            counts = Counter(getattr(cell.spec, name) for cell in self.cells)
+            return max(counts, key=lambda limit: (counts[limit], limit or math.inf))
+
+        return {name: choose(name) for name in ("episodes", *LIMITS)}
 
     @property
     def seeds(self) -> list[int]:
@@ -218,7 +230,7 @@ def make_row(column: Column, agent: str, model: str | None) -> dict[str, Any]:
     algorithm gets the settings of the column's row of that name, or else the budget of its first
     trained language model.
     """
-    row = column.spec.model_dump(mode="json", include=_TASK_KEYS)
+    row = column.spec.model_dump(mode="json", include=_TASK_KEYS) | column.limits
     specs = [cell.spec for cell in column.cells if cell.spec.trained_on is None]
     peers = [spec for spec in specs if spec.algorithm == agent]
     if is_algorithm(agent):

@@ -417,10 +417,10 @@ def _row(
     row = Row(
         label=label,
         algorithm=scores.portable(player_name(first)),
-        model=model_name(spec.model),
+        model=model_name(first.run.get("model") or spec.model),
         settings=" | ".join(filter(None, (settings[key] for key in sorted(settings)))),
         anchor=spec.algorithm in scores.ANCHORS,
-        trained=bool(spec.train) or spec.is_trained,
+        trained=bool(spec.train) or spec.is_trained or bool(first.run or spec.run_method),
         tiny=spec.model == "tiny",
         rank=None,
         reason=reason,
@@ -446,7 +446,7 @@ def _row(
         models=tuple(
             (column.name, model)
             for column in columns
-            if (model := model_name(line[column.name][0].spec._named_model))
+            if (model := model_name(_find_start(line[column.name][0])))
         ),
         variants=tuple(
             (column.name, name) for column in columns if (name := variants.name(line[column.name]))
@@ -468,6 +468,11 @@ def _row(
         aggregate=aggregate,
         profile=profile,
     )
+
+
+def _find_start(cell: CellResult) -> str | None:
+    """Return the model that a cell plays or trains; of a run's folder, the one that it began as."""
+    return cell.run.get("model") or cell.spec._named_model
 
 
 def _row_reason(

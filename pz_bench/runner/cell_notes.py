@@ -19,6 +19,7 @@ from pz_agents.training.run_notes import made_no_update, read_warnings
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.observed_play import Samplings, read_observed
+from pz_bench.runner.run_records import copy_training
 from pz_bench.store.own_files import is_scored_on_training_data
 from pz_envs._editions import forget_told
 from pz_envs._inspection import find_inner_metric
@@ -90,6 +91,7 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
             warnings=tuple(dict.fromkeys([*warnings, *of_requests])),
             no_update=no_update,
             never_retried=_never_retried(spec, run),
+            run=copy_training(spec, folder),
             play=play,
             metric=find_inner_metric(spec.env, spec.env_kwargs),
             weights=hash_weights(model),

@@ -52,7 +52,7 @@ _OF_SUITE = (
 )
 _OPTIONAL = (
     *("metric", "revisions", "agent_changed", "no_update", "training_cpu_seconds"),
-    *("regraded", "evaluation", "upgraded_train", "earlier_tasks", "never_retried"),
+    *("regraded", "evaluation", "upgraded_train", "earlier_tasks", "never_retried", "run"),
 )
 
 
@@ -82,6 +82,7 @@ class CellResult:
     ``no_update``: its training has warned that it changed nothing.
     ``training_cpu_seconds`` is its training's CPU time, with child processes.
     ``never_retried``: its R3L retried no lost attempt.
+    ``run``: where a run's folder plays, the settings of its training that a table reads.
     ``earlier_tasks`` names the release whose tasks it has played, if these are not today's.
     ``regraded`` is the release whose `pz-bench regrade` last graded its replies.
     ``evaluation`` says how its episodes are played; None until they begin.
@@ -139,6 +140,7 @@ class CellResult:
     upgraded_train: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
     earlier_tasks: str = ""
     never_retried: bool = False
+    run: Mapping[str, Any] = field(default_factory=dict, repr=False)
 
     @property
     def outdated(self) -> tuple[str, ...]:

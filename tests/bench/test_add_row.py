@@ -224,6 +224,16 @@ def test_row_inherits_only_what_fits_it():
     assert "agent_kwargs" not in make_row(column, "zeroshot", "openai:large")
 
 
+@pytest.mark.parametrize(("others", "turns"), [([7, 7], 7), ([7], 7), ([1, 7], 1)])
+def test_row_takes_the_limits_of_its_column_and_not_of_one_row(others, turns):
+    shared = {"env": "pz/NumberLine-v0", "episodes": 6}
+    short = shared | {"max_turns": 1, "max_seconds": 5, "episodes": 2}
+    specs = [CellSpec(algorithm="zeroshot", model="mini", **short)]
+    specs += [CellSpec(algorithm="random", max_turns=limit, **shared) for limit in others]
+    row = make_row(Column("Line", tuple(map(store.CellResult, specs))), "expert", None)
+    assert (row["max_turns"], row["max_seconds"], row["episodes"]) == (turns, None, 6)
+
+
 @pytest.mark.slow
 def test_added_model_is_prompted_as_in_the_matrix():
     model = "openai:m@http://127.0.0.1:1/v1"

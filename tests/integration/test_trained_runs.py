@@ -103,7 +103,7 @@ def test_runs_are_rows_on_their_own_tasks_and_train_nothing(monkeypatch):
     assert {(cell.spec.max_turns, cell.spec.env_kwargs["max_position"]) for cell in cells} == {
         (4, 3)
     }
-    assert not list(Path("runs").glob("*/train"))
+    assert {file.name for file in Path("runs").glob("*/train/*")} == {"metrics.jsonl"}
     assert all(cell.trained_tasks is not None for cell in cells if cell.spec.run_method)
 
 

@@ -189,6 +189,11 @@ class Row:
         """Whether the row can have a rank and a best score."""
         return not (self.anchor or self.control or self.earlier_tasks or self.too_few)
 
+    def find_unnamed_model(self, environment: str) -> str:
+        """Return the row's model in a column, if its label has a run's folder in that place."""
+        model = dict(self.models).get(environment, "")
+        return model if " · " in self.label and model not in self.label else ""
+
     def score(self, environment: str) -> Score | None:
         """Return the score on the environment of that name, None when it was never planned."""
         return next((score for score in self.scores if score.environment == environment), None)

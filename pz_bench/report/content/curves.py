@@ -76,17 +76,20 @@ def learning_curve(
     if _is_prior_alone(cells[0].spec):
         return None
     cells = sorted(cells, key=lambda cell: cell.spec.seed)
+    cells = [cell for cell in cells if cell.run][:1] or cells  # all seeds play the one training
     seeds = [
-        count_episodes(cell.spec.algorithm, _settings(cell), training.get(cell.id, ()))
+        count_episodes(_algorithm(cell), _settings(cell), training.get(cell.id, ()))
         for cell in cells
     ]
     spec = cells[0].spec
     curve = average_curves(label, score.environment, score.metric, seeds, imitates=_imitates(cells))
     if curve is None or curve.measure == "imitation":
         return curve
-    turns = spec.train.get("max_turns")
+    turns = (cells[0].run or spec.train).get("max_turns")
     is_shorter = isinstance(turns, int) and turns < score.max_turns
     curve = replace(curve, turn_limit=turns if is_shorter else None)
+    if cells[0].run:
+        return replace(curve, model=model_name(cells[0].run["model"]) or curve.model)
     if spec.model is None:
         return curve
     model = f"sft · {model_name(spec.model)}" if spec.sft else model_name(spec.model)
@@ -100,7 +103,7 @@ def add_training_totals(
 ) -> Score:
     """Return the score with the episodes, turns, tokens and retries of its seeds' training."""
     seeds = [
-        count_episodes(cell.spec.algorithm, _settings(cell), steps)
+        count_episodes(_algorithm(cell), _settings(cell), steps)
         for cell in cells
         if cell.episodes and (steps := training.get(cell.id))
     ]
@@ -179,7 +182,12 @@ def _as_in_training(
 
 def _settings(cell: CellResult) -> dict[str, Any]:
     """Return a cell's training settings, with presets applied if it has started."""
-    return {**cell.spec.train, **cell.identity.get("spec", {}).get("train", {})}
+    return {**cell.run, **cell.spec.train, **cell.identity.get("spec", {}).get("train", {})}
+
+
+def _algorithm(cell: CellResult) -> str:
+    """Return the algorithm that has trained a cell, or the run that plays in it."""
+    return str(cell.run.get("algorithm", cell.spec.algorithm))
 
 
 def _is_prior_alone(spec: CellSpec) -> bool:
@@ -190,7 +198,7 @@ def _is_prior_alone(spec: CellSpec) -> bool:
 
 def _imitates(cells: Sequence[CellResult]) -> bool:
     """Return whether an expert played in training; a user's own algorithm is not run to ask."""
-    names = {cell.spec.algorithm for cell in cells} & algorithms.ALGORITHMS.keys()
+    names = set(map(_algorithm, cells)) & algorithms.ALGORITHMS.keys()
     return any(map(algorithms.imitates, names))
 
 

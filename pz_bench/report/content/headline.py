@@ -324,6 +324,9 @@ def headline_cell(
         return cell
     notes = [cell.note, _few_seeds(board, row, [score]), NO_UPDATE * (column.name in row.no_update)]
     notes = [*_list_variant_notes(row, column), *notes]
+    model = row.find_unnamed_model(column.name)
+    if model and model not in list_column_models(board.rows, column.name):
+        notes.insert(0, f"from {model}")
     if details:
         notes = [*_list_details(board, column, score), *notes]
     if score.reward is not None and _only_returns_differ(board, column, score):

@@ -33,7 +33,8 @@ def add_subsets(
         views: list[tuple[Subset, _View]] = [
             (layout, partial(_keep_task, layout.tasks)) for layout in layouts
         ]
-        for layout, view in (*_list_attempt_views(column, lines), *views):
+        by_attempt = list(_list_attempt_views(column, lines))
+        for layout, view in (*by_attempt, *views):
             heading = layout.heading
             subset = replace(
                 column,
@@ -51,6 +52,8 @@ def add_subsets(
                 if (whole := row.score(column.name))
                 if (cells := _select_episodes(lines[row.label][column.name], view))
             ]
+            if (layout, view) in by_attempt:  # a return belongs to the whole episode
+                scored = [(label, replace(score, reward=None)) for label, score in scored]
             subsets += [subset] if scored else []
             subset_scores += scored
     return replace(part, subsets=tuple(subsets), subset_scores=tuple(subset_scores))

@@ -131,8 +131,10 @@ def _column(board: Leaderboard, column: Environment) -> str:
 
 
 def _training(board: Leaderboard) -> Iterator[str]:
-    models = list(dict.fromkeys(curve.model for curve in board.curves if curve.model))
-    if models:
+    models = [curve.model for curve in board.curves if curve.model]
+    places = ((row, score.environment) for row in board.rows for score in row.scores if row.trained)
+    unnamed = [model for row, name in places if (model := row.find_unnamed_model(name))]
+    if models := list(dict.fromkeys([*models, *unnamed])):
         yield f"Training starts from {listed(models, 'models', _MOST_ROWS)}."
     budgets = {
         (curve.row, curve.environment): f"{curve.env_steps[-1]:,.0f}"
