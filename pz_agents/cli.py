@@ -603,7 +603,7 @@ def serve(
     import threading
 
     from pz_agents.interrupt import Interrupt, Terminated, exit_status
-    from pz_agents.models import load_model
+    from pz_agents.models import open_model
     from pz_agents.serving import ModelServer
 
     try:
@@ -611,7 +611,7 @@ def serve(
             Interrupt() as interrupt,
             interrupt.allowed(),
             ModelServer(
-                load_model(model), host=host, port=port, key=key, aliases=[model]
+                open_model(model), host=host, port=port, key=key, aliases=[model]
             ) as server,
         ):
             print(f"serving {model} at {server.url} (Ctrl-C ends it)", flush=True)

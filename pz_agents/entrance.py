@@ -12,6 +12,7 @@ from pz_agents.commands.shared import say
 from pz_agents.commands.train_console import print_progress
 from pz_agents.commands.train_start import check_memory, choose_run
 from pz_agents.data.live_rows import list_data_files
+from pz_agents.keys import keys_of_command
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.runtime.deadline import start_clock
 from pz_agents.settings.report import describe_choices
@@ -107,6 +108,7 @@ def train(
         "settings": list(_convert_paths(name_objects(settings)).items()),
     }
     with (
+        keys_of_command(options),
         choose_run(_convert_paths(options), _logger.warning) as run,
         contextlib.ExitStack() as stack,
     ):

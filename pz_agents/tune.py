@@ -21,6 +21,7 @@ from typing import Any, Literal
 from pz_agents.algorithms import Algorithm, name_algorithm
 from pz_agents.config import set_nested
 from pz_agents.config.files import read_settings_value
+from pz_agents.keys import check_keys, keys_of_command
 from pz_agents.runtime._interface import NodeCheck
 from pz_agents.runtime._tune import Draw, Trial, search
 from pz_agents.sdk.object_names import name_of
@@ -117,6 +118,7 @@ def tune(
         base = {**base, "algorithm": name_algorithm(base["algorithm"])}
     if isinstance(base.get("env"), type):
         base = {**base, "env": name_of(base["env"])}
+    check_keys(base)
     check(base, searched, metric)
     described = {
         "base": dict(base),
@@ -201,7 +203,8 @@ def run_trial(
     for line in lines:
         figures(line)
     before = len(rewards), latest.get("step")
-    train_both(settings, folder, on_progress=on_progress)
+    with keys_of_command([fixed["base"], drawn]):
+        train_both(settings, folder, on_progress=on_progress)
     if lines and (len(rewards), latest.get("step")) == before:
         report(figures({}))  # it was finished, but nobody had been told
 

@@ -17,6 +17,7 @@ import pydantic
 from rich.console import Console
 
 from pz_agents.algorithms import ALGORITHMS, Algorithm
+from pz_agents.keys import allow_keys, keys_of_command
 from pz_agents.models.throttle import limit_concurrency
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training.full_disk import explain_full_disk
@@ -145,6 +146,7 @@ class Results:
         return report.to_html_table(self.board) + below
 
 
+@keys_of_command(())
 def run(
     matrix: str | os.PathLike[str] | Mapping[str, Any],
     *,
@@ -200,6 +202,7 @@ def run(
     if isinstance(overrides, Mapping):
         values = _plain(overrides, store_folder)
         overrides = [f"{path}={json.dumps(value)}" for path, value in values.items()]
+    allow_keys([_plain(matrix, store_folder), names(algorithms), names(models), names(overrides)])
     code_version.cache_clear()  # a notebook outlives edits of pz
     selection = read_options(
         matrix=_plain(matrix, store_folder), agents=names(algorithms), envs=names(environments),

@@ -33,7 +33,7 @@ from pz_agents.algorithms.rows import TrainRow, rows_of
 from pz_agents.algorithms.targets import add_targets
 from pz_agents.algorithms.teacher import Grade, Reply, grade, have_one_tokenizer, load_tokens
 from pz_agents.errors import AgentError
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.models._choices import Choices
 from pz_agents.models.protocol import Completion, LanguageModel, begin_reply, close_reply
 from pz_agents.prompting._command_choices import CommandChoices
@@ -208,7 +208,7 @@ def _grade_episodes(episodes: Sequence[Trajectory], options: Options) -> list[di
     asked = [reply for turns in replies for reply in turns.values()]
     loaded = _loaded_for(options)
     if asked and "teacher" not in loaded:
-        loaded["teacher"] = load_model(options.teacher_model)
+        loaded["teacher"] = open_model(options.teacher_model)
     is_exact = options.divergence != "sampled"
     grades = iter(grade(loaded["teacher"], asked, is_exact) if asked else ())
     return [

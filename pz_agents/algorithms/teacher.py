@@ -22,7 +22,7 @@ from pz_agents.algorithms.targets import (
     TokenTarget,
     VocabularyTarget,
 )
-from pz_agents.models import KINDS, check_model, load_model, parse_name
+from pz_agents.models import KINDS, check_model, open_model, parse_name
 from pz_agents.models._choices import Choices, whole_policy
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.chat.template_arguments import split_arguments
@@ -68,7 +68,7 @@ def load_tokens(spec: str) -> LanguageModel:
         spec, settings = parse_name(spec, EngineSettings)
         context = settings.context
     if spec.partition(":")[0] in KINDS:
-        return load_model(spec)
+        return open_model(spec)
     folder = check_model(spec)
     chat = read_tokenizer(folder, split_arguments(spec)[1])
     config = AutoConfig.from_pretrained(base_folder(folder, weights=False))

@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperCommand
+from typer.core import TyperCommand, TyperGroup
+
+from pz_agents.keys import keys_of_command
 
 MODEL_HELP = (
     "The model, e.g. tiny, a run's folder, or 'Qwen/Qwen3-8B?enable_thinking=false' with arguments "
@@ -48,6 +50,17 @@ def write_examples(program: str, *commands: str) -> str:
     return "\n".join(["\b", heading, *(f"  {program} {command}" for command in commands)])
 
 
+class _Program(TyperGroup):
+    """A command line whose arguments say which server gets which key."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse the arguments, and allow the keys that they name until the command ends."""
+        words = list(args)
+        rest = super().parse_args(ctx, args)
+        ctx.with_resource(keys_of_command(words))
+        return rest
+
+
 def make_app(program: str, summary: str, *examples: str) -> typer.Typer:
     """Return a command line that has plain help texts and ``--version``."""
 
@@ -67,6 +80,7 @@ def make_app(program: str, summary: str, *examples: str) -> typer.Typer:
 
     return typer.Typer(
         name=program,
+        cls=_Program,
         help=summary,
         epilog=write_examples(program, *examples),
         callback=read_options,

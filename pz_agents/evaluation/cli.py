@@ -100,7 +100,7 @@ def evaluate(
     from pz_agents.data.own_files import describe_split
     from pz_agents.evaluation.plan import default_env, plan_evaluation, pop_limits
     from pz_agents.evaluation.trained import load_player
-    from pz_agents.models import load_model
+    from pz_agents.models import open_model
     from pz_agents.models.bundled_tasks import describe_unfit_model
     from pz_agents.models.throttle import limit_concurrency
     from pz_agents.rollout.overlap import choose_concurrency, plays_one_at_a_time
@@ -162,7 +162,7 @@ def evaluate(
     asks_for_batches = concurrency is not None and concurrency > 1
     with _meter(max_usd, prices or ()), limit_concurrency(concurrency):
         room = {"slots": max(concurrency or 0, _SLOTS)} if policy.is_method else {}
-        loaded = load_model(policy.name) if has_model else None
+        loaded = open_model(policy.name) if has_model else None
         player = load_player(policy, evaluation, loaded, **room)
         if policy.agent == "tools" and (names := getattr(player, "tool_names", ())):
             say(f"tools: {', '.join(names)}", err=True)
@@ -296,11 +296,11 @@ def _read_count(episodes: str) -> int | None:
 def _measure_loss(model: str, chats: Mixture, count: int, as_json: bool) -> None:
     from pz_agents.data.imitation import measure_loss
     from pz_agents.data.mixture import ORDERED
-    from pz_agents.models import load_model
+    from pz_agents.models import open_model
     from pz_agents.policy_records.trained_tasks import chat_key
 
     with interruptible():
-        _print_figures(measure_loss(load_model(model), chats, count), as_json)
+        _print_figures(measure_loss(open_model(model), chats, count), as_json)
     rows = (next(chats.chats(ORDERED + draw))[0] for draw in range(min(count, len(chats))))
     _say_overlap(model, (chat_key(chat.messages) for chat in rows))
 

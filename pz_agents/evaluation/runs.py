@@ -20,7 +20,8 @@ from pz_agents.evaluation.plan import (
     read_policy,
 )
 from pz_agents.evaluation.trained import load_player
-from pz_agents.models import load_model
+from pz_agents.keys import keys_of_command
+from pz_agents.models import open_model
 from pz_agents.policy_records.evaluation import evaluation_of_settings
 from pz_agents.policy_records.runs import find_run_folder
 from pz_agents.rollout import evaluate as held_out
@@ -83,12 +84,13 @@ def evaluate(
             warn_once(describe_other_play(folder, differences))
     count = episodes or count_verdict_episodes(folder) or _EPISODES
     concurrency = policy.run.get("slots") or policy.run.get("concurrency") or 16
-    if policy.is_method:
+    with keys_of_command(given):
+        if not policy.is_method:
+            return _evaluate_model(policy, evaluation, count, concurrency)
         player = load_player(policy, evaluation, slots=concurrency)
         return held_out.evaluate(
             player, evaluation, count, concurrency=choose_concurrency(player, concurrency)
         )
-    return _evaluate_model(policy, evaluation, count, concurrency)
 
 
 def _evaluate_model(
@@ -99,7 +101,7 @@ def _evaluate_model(
     from pz_agents.data.mixture import ORDERED, run_mixture
     from pz_agents.llm_rl.collector import Player, env_factory
 
-    model = load_model(policy.name)
+    model = open_model(policy.name)
     agent = load_player(policy, evaluation, model)
     how: dict[str, Any] = {"concurrency": choose_concurrency(agent, concurrency)}
     with contextlib.ExitStack() as stack:

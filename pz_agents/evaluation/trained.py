@@ -11,12 +11,13 @@ from pz_agents.evaluation.plan import (
     find_run_policy,
     plan_evaluation,
 )
+from pz_agents.keys import check_keys
 from pz_agents.methods import LEARN
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.rollout.evaluation import Evaluation, LoadedRun
 from pz_agents.sdk.calling import CallableAgent
-from pz_agents.sdk.loading import agent_names, load_agent
+from pz_agents.sdk.loading import agent_names, open_agent
 from pz_agents.training.own_code import find_own_code, find_own_file
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError
@@ -47,6 +48,7 @@ def load_player(
     Raises:
         ConfigError: a method's agent does not take an argument, or needs code that is not named.
     """
+    check_keys(evaluation.env_kwargs)  # a user's game may load a judge
     decoding, kwargs = dict(evaluation.decoding), {**options, **evaluation.agent_kwargs}
     if policy.is_method:
         return _load_method(policy, kwargs)
@@ -63,7 +65,7 @@ def load_player(
 
         trainee: Agent = load_trainee(policy.agent, model, decoding, kwargs)
         return trainee
-    return load_agent(policy.agent, model=model, kwargs=decoding | kwargs)
+    return open_agent(policy.agent, model=model, kwargs=decoding | kwargs)
 
 
 def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any) -> Agent:
@@ -83,7 +85,7 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
     policy = find_run_policy(folder)
     check_tools(policy, kwargs, takes_own_file=False)
     if not policy.is_method:
-        model = model or load_model(folder)
+        model = model or open_model(folder)
     games = policy.record.environments
     agent = load_player(
         policy, plan_evaluation(policy, next(iter(games), QUESTIONS_ENV), 1, kwargs), model
@@ -110,7 +112,7 @@ def _load_method(policy: Policy, kwargs: dict[str, Any]) -> Agent:
         "text",
     )
     if not is_own and policy.agent in agent_names():  # such as `unizero` with a run of PriorZero
-        return load_agent(policy.agent, kwargs={"folder": folder, **kwargs})
+        return open_agent(policy.agent, kwargs={"folder": folder, **kwargs})
     if not run:
         raise ConfigError(f"{folder} holds no run. Name a folder that was given to --out")
     for part in ("reader", "root_policy"):

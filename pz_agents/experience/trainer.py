@@ -25,7 +25,7 @@ import pydantic
 from pz_agents._user_code import is_pz_module
 from pz_agents.cluster.registrations import name_registrations, register_games
 from pz_agents.errors import AgentError
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.policy_records.evaluation import evaluation_of_settings
 from pz_agents.policy_records.trained_tasks import episode_key
 from pz_agents.rollout import EpisodeSpec, run_episodes, store
@@ -349,7 +349,7 @@ def _play_tests(
 
 
 def _load_learner(settings: Mapping[str, Any]) -> Learner:
-    model = load_model(settings["model"]) if settings["model"] else None
+    model = open_model(settings["model"]) if settings["model"] else None
     return Learner(settings["agent"], model, settings["agent_kwargs"], settings["seed"])
 
 

@@ -54,7 +54,7 @@ from pz_agents.learner.shard_files import (
     write_packet,
 )
 from pz_agents.learner.updater import Updater
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.models.remote import limit_threads
 from pz_agents.models.transformers import HOST, default_device
 from pz_agents.runtime import Call, Runtime
@@ -133,7 +133,7 @@ class Rank:
             self._threads = max(self._threads, count_cores() // dist.get_world_size())
         limit_threads(self._threads)
         shards = self._shards = Shards(device, offload=streams)
-        loaded: Any = load_model(model, device=HOST)
+        loaded: Any = open_model(model, device=HOST)
         self._origin = loaded.origin
         updaters = resolve_name(factory)(settings, loaded, shards=shards)
         self._updaters = {updater.name: updater for updater in updaters if updater is not None}

@@ -35,7 +35,7 @@ from pz_agents.rollout.request_log import floor_stopped
 from pz_agents.rollout.set_aside import SetAside, set_tasks_aside
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent
-from pz_agents.sdk.loading import load_agent
+from pz_agents.sdk.loading import open_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options, name_model_device
 from pz_agents.types import Trajectory
 from pz_envs.attempts import Attempts
@@ -67,7 +67,7 @@ class Player:
     """
 
     def __init__(self, settings: TrainSettings, model: Any = None, *, idle: bool = False) -> None:
-        from pz_agents.models import load_model, starting_model, untrainable
+        from pz_agents.models import open_model, starting_model, untrainable
         from pz_agents.models.remote import limit_threads
 
         self.settings = settings
@@ -78,7 +78,7 @@ class Player:
 
             limit_threads(settings.threads)
             source = str(model or starting_model(settings.model))
-            model = load_model(source, device=HOST if idle else name_model_device(settings))
+            model = open_model(source, device=HOST if idle else name_model_device(settings))
             if not isinstance(model, TransformersModel):
                 raise WrongModelError(f"{untrainable(settings.model)}.")
         take_precision(model, settings, is_trained=True)
@@ -409,7 +409,7 @@ def load_run_agent(
     settings: TrainSettings,
     model: Any,
     play: Mapping[str, Any],
-    load: Callable[..., Any] = load_agent,
+    load: Callable[..., Any] = open_agent,
     *,
     evaluation: bool = False,
 ) -> Any:

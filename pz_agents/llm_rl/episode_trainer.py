@@ -27,6 +27,7 @@ from transformers import (
 from transformers.trainer_utils import TrainOutput
 
 from pz_agents.algorithms import Algorithm, name_algorithm
+from pz_agents.keys import keys_of_command
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.layout import remove_layout
@@ -103,7 +104,8 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         if chosen.backend != "pz":
             raise ConfigError("EpisodeTrainer has pz's learner; for `backend`, use pz_agents.train")
         check(chosen, plays=chosen.runtime == "local")
-        self._load(chosen, Path(args.output_dir), args, callbacks)
+        with keys_of_command(given):
+            self._load(chosen, Path(args.output_dir), args, callbacks)
 
     @classmethod
     def of_settings(cls, settings: TrainSettings, folder: Path) -> EpisodeTrainer:
@@ -172,12 +174,13 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         kinds = {None: "auto", True: "must", False: "never"}
         resume = kinds.get(resume_from_checkpoint, str(resume_from_checkpoint))  # type: ignore[arg-type]
         folder = Path(self.args.output_dir)
-        if (kept := keep_stored_values(self.settings, folder, resume)) != self.settings:
-            callbacks = self.callback_handler.callbacks
-            self._load(kept, folder, self.args)  # the models were loaded for the other values
-            self.callback_handler.callbacks = callbacks
-        before, self._saved_step = self.updater.updates, last_step(folder)
-        policy = train_both(self.settings, folder, resume=resume, loop=self)
+        with keys_of_command(self.settings.resolved()):
+            if (kept := keep_stored_values(self.settings, folder, resume)) != self.settings:
+                callbacks = self.callback_handler.callbacks
+                self._load(kept, folder, self.args)  # the models were loaded for the other values
+                self.callback_handler.callbacks = callbacks
+            before, self._saved_step = self.updater.updates, last_step(folder)
+            policy = train_both(self.settings, folder, resume=resume, loop=self)
         self._announce_checkpoint()  # of a run that was stopped between two
         if self.updater.updates == before:
             self.policy.load_weights(policy)  # the run had ended before

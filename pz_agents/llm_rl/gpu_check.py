@@ -23,7 +23,7 @@ from pz_agents.learner.micro_batch import log_probs_of, micro_batch
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.llm_rl.rates import Rates, record_rates
-from pz_agents.models import GenerateRequest, _gpu, load_model, tiny_folder, vllm
+from pz_agents.models import GenerateRequest, _gpu, open_model, tiny_folder, vllm
 from pz_agents.models._trie_scores import Arithmetic
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.grammar import Grammar, OneOf
@@ -66,7 +66,7 @@ def alternate(completions: Sequence[Any], **_: Any) -> list[float]:
 def compare_sampler(folder: Path) -> str:
     """Compare a sampler's log-probs with the learner's: sampled, scored, and under a grammar."""
     model = build_model(folder)
-    sampler = load_model(f"vllm:{model}?memory=0.3&context=256" if vllm.available() else model)
+    sampler = open_model(f"vllm:{model}?memory=0.3&context=256" if vllm.available() else model)
     prompt = sampler.render([{"role": "user", "content": "1 + 1"}])
     grammar = Grammar.sequence("go ", OneOf(("north", "south", "east")))
     free, held = sampler.generate(
@@ -192,7 +192,7 @@ def measure_learner(folder: Path) -> str:
 def measure_speed(folder: Path) -> str:
     """Time pz's sampler and learner, and record their rates for ``plan``."""
     model, machine = build_model(folder), Machine.here()
-    parameters, sampler = shape_of(model).parameters, load_model(model)
+    parameters, sampler = shape_of(model).parameters, open_model(model)
     reply_tokens = 128 if shape_of(model).width > _SMALL.width else 8
     _time_replies(sampler, reply_tokens, seed=0)  # compiles, and captures graphs
     sampling = _time_replies(sampler, reply_tokens, seed=1)
@@ -288,7 +288,7 @@ def _train(folder: Path, **layout: Any) -> str:
 
 def _make_learner(model: str) -> PolicyUpdater:
     sizes: Any = {"groups_per_step": _ROWS, "max_tokens_per_microbatch": _ROWS * _ROW_TOKENS}
-    policy: Any = load_model(model)
+    policy: Any = open_model(model)
     return policy_and_critic(TrainSettings(**_RUN | sizes, model=model), policy)[0]
 
 

@@ -27,7 +27,7 @@ from pz_agents.training.metrics import (
     plot_bench,
 )
 from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings
-from pz_agents.training.run import OnProgress, train, train_with
+from pz_agents.training.run import OnProgress, train_with
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.verdict import PolicyPath
 from pz_envs.errors import ConfigError
@@ -91,7 +91,7 @@ def train_only(
             )
         time.sleep(_POLL_SECONDS)
 
-    return train(settings, folder, resume=resume, on_progress=on_progress, wait=wait)
+    return train_with(settings, Path(folder), resume, on_progress, {"wait": wait})
 
 
 def explore(

@@ -42,7 +42,7 @@ from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.rollout.evaluate import evaluate
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.rollout.programs import single
-from pz_agents.sdk.loading import is_program, load_agent, load_object
+from pz_agents.sdk.loading import is_program, load_object, open_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options, count_ranks
 from pz_agents.types import Trajectory
 from pz_envs._fetching import missing_for
@@ -341,7 +341,7 @@ def _probe(env: str, env_kwargs: Mapping[str, Any], lists: bool) -> Rehearsal:
         if lack := missing_for(find(env), env_kwargs):
             return Rehearsal().add(Problem.of_error(lack))
         evaluation = Evaluation(env=find(env).id, env_kwargs=env_kwargs, turns=_PROBED_TURNS)
-        episodes = evaluate(load_agent("random"), evaluation, _PROBED_EPISODES).episodes
+        episodes = evaluate(open_agent("random"), evaluation, _PROBED_EPISODES).episodes
     except PzError as error:
         return Rehearsal().add(Problem.of_error(str(error)))
     steps = [step for episode in episodes for step in episode.steps]

@@ -29,7 +29,7 @@ from pz_agents.prompting.reflection import Report
 from pz_agents.protocols import Agent
 from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.rollout.programs import RolloutContext
-from pz_agents.sdk.loading import load_agent
+from pz_agents.sdk.loading import open_agent
 from pz_agents.types import Action, Ids, LogProbs, Trajectory, Turn
 
 Role = Literal["expert", "random", "lapse", "nonsense"]
@@ -154,7 +154,7 @@ class CuedAgent:
         self.tags: set[str] = set()
         self.reset_options = {"expert": True}
         self._agent, self._model, self._template, self._is_free = agent, model, template, is_free
-        self._random = load_agent("random")
+        self._random = open_agent("random")
         for name in ("start", "end"):
             if hasattr(agent, name):
                 setattr(self, name, getattr(agent, name))

@@ -18,6 +18,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote_plus
 
 from pz_agents.errors import ModelError
+from pz_agents.keys import choose_key
 from pz_agents.models._recipes import PREFIX as _RECIPE
 from pz_agents.models._recipes import find_recipe_model as find_recipe_model
 from pz_agents.models._specs import KINDS as KINDS
@@ -55,6 +56,7 @@ from pz_agents.models.files.hub import (
 from pz_agents.models.files.reference import read_reference
 from pz_agents.models.metering import attach_inherited_meter
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel, Message
+from pz_agents.models.transport import choose_transport
 from pz_envs.catalog import load_object
 from pz_envs.datasets import cache_dir, files_below, hash_file
 from pz_envs.imports import pause_gc
@@ -108,6 +110,15 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
         load_in_4bit=asks_for_4bit(arguments),
     )
     return _note_memory(model, spec)
+
+
+def open_model(spec: str, *, device: str | None = None) -> LanguageModel:
+    """Do what ``load_model`` does, for a spec that may come from a stored file.
+
+    Raises:
+        WrongModelError: it would send a key to a server that the user has not named.
+    """
+    return load_model(choose_key(choose_transport(spec)), device=device)
 
 
 def _note_memory(model: LanguageModel, spec: str) -> LanguageModel:

@@ -8,7 +8,6 @@ open weights is known: such a server must be a gateway to its vendor.
 import contextlib
 import functools
 import math
-import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
@@ -17,10 +16,9 @@ from typing import Any, NamedTuple
 import pydantic
 
 from pz_agents.config import Settings
+from pz_agents.keys import split_address
 from pz_agents.models.globs import best_glob
 from pz_envs.errors import ConfigError
-
-OPENAI_URL = "https://api.openai.com/v1"
 
 _CLOSED_WEIGHTS = re.compile(r"gpt-\d|o\d\b|chatgpt-|claude-|gemini-|grok-", re.IGNORECASE)
 _RATES = {
@@ -130,13 +128,6 @@ class KnownModel(NamedTuple):
     price: Price | None = None
     long_from: int = 0
     long_price: Price | None = None
-
-
-def split_address(address: str) -> tuple[str, str]:
-    """Return model and URL in ``MODEL[@URL]``; without one, ``OPENAI_BASE_URL`` or OpenAI's."""
-    if match := re.fullmatch(r"(.*?)@(https?://.*)", address):
-        return match[1], match[2]
-    return address, os.environ.get("OPENAI_BASE_URL") or OPENAI_URL
 
 
 @functools.cache

@@ -10,7 +10,7 @@ from pz_agents.config import Settings
 from pz_agents.data.mixture import read_chat
 from pz_agents.data.settings import DataSource
 from pz_agents.data.table import Entry, count_rows, select_rows
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, count_trained, write_trained
 from pz_agents.pretraining._chats import Chat, play_chats
@@ -84,7 +84,7 @@ def _write_records(folder: Path, recipe: Recipe, longest_reply: int, tasks: set[
 def _try_model(
     recipe: Recipe, folder: Path, record: PlayRecord, tasks: set[str], say: Callable[[str], None]
 ) -> None:
-    model, count = load_model(str(folder.resolve()), device="cpu"), recipe.trial_episodes
+    model, count = open_model(str(folder.resolve()), device="cpu"), recipe.trial_episodes
     trials = []
     distinct = {repr((each.env, each.env_kwargs)): each for each in recipe.demonstrations}
     for source in distinct.values():

@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 from pz_agents.errors import ModelError
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.models.files.folders import ADAPTER_CONFIG
 from pz_agents.training import checkpoint
 from pz_agents.training.base_model import keep_base_model
@@ -46,7 +46,7 @@ def first_model(model: str, start: Path | None, folder: Path, *, resumed: bool) 
         return keep_base_model(str(source or model), folder)
     merged = folder / _MERGED
     if not resumed:
-        whole = load_model(model)
+        whole = open_model(model)
         if not isinstance(whole, TransformersModel):
             raise ModelError(
                 f"`{whole.name}` cannot take over the adapter in {source}; set `language.model` to "

@@ -17,7 +17,7 @@ from pz_agents.learner.devices import autocast_type
 from pz_agents.learner.memory import shortened_context, size_caches
 from pz_agents.learner.ranks import Team
 from pz_agents.llm_rl.publishing import Publisher
-from pz_agents.models import KINDS, find_hub_weights, load_model, untrainable
+from pz_agents.models import KINDS, find_hub_weights, open_model, untrainable
 from pz_agents.models.files.reference import write_reference
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.transformers import HOST, TransformersModel
@@ -75,7 +75,7 @@ class PriorTrainer:
 
     def _load(self) -> LanguageModel:
         """Load the model on its device, with the KV cache that the plan allows."""
-        model = load_model(self.source, device=name_model_device(self.settings))
+        model = open_model(self.source, device=name_model_device(self.settings))
         if isinstance(model, TransformersModel) and model.is_on_gpu:
             size_caches(model, self.settings)
         return model
@@ -143,7 +143,7 @@ class UpdatedPriorTrainer(PriorTrainer):
     ) -> None:
         super().__init__(settings, source, engines)
         is_idle = engines and settings.sharded and not settings.reads_hidden_states
-        model = load_model(source, device=HOST) if is_idle else self.local_model
+        model = open_model(source, device=HOST) if is_idle else self.local_model
         if not isinstance(model, TransformersModel):
             raise ModelError(f"{untrainable(model.name)}, or freeze it with wm_llm_ratio=1")
         self._trained, self._factory = model, factory

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 from pz_agents._interleave import await_in_owner
 from pz_agents._user_code import describe_error, is_pz_module, is_pz_object
 from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.keys import check_keys, keys_of_command
 from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix
@@ -132,7 +133,14 @@ def load_agent(
         AgentError: no such name, file or attribute; it fails when called; it has no usable
             ``act``; it needs a model and there is none.
     """
-    spec = os.fspath(spec)
+    with keys_of_command(kwargs):
+        return open_agent(os.fspath(spec), model=model, kwargs=kwargs)
+
+
+def open_agent(
+    spec: str, *, model: LanguageModel | None = None, kwargs: Mapping[str, Any] | None = None
+) -> Agent:
+    """Do what ``load_agent`` does, for ``kwargs`` that may come from a stored file."""
     agent = construct_agent(spec, model=model, kwargs=kwargs)
     if not is_run(spec) and (memory := find_memory(model, agent)):
         agent = _load(_LEARNER)(spec, model, kwargs or {}).freeze(memory)
@@ -466,6 +474,7 @@ def _construct(
             "arguments (a function that is the agent itself takes (observation, info))"
         )
     arguments, problems = convert_arguments(parameters, arguments)
+    check_keys(arguments)
     try:
         agent = target(**arguments)
     except AgentError:

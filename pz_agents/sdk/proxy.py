@@ -23,7 +23,7 @@ from dataclasses import replace
 from typing import Any
 
 from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
-from pz_agents.models import load_model
+from pz_agents.models import load_model  # noqa: TID251  (an agent's arguments are checked)
 from pz_agents.models.globs import best_glob
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel
 from pz_agents.rollout.request_log import POLICY

@@ -32,7 +32,7 @@ from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.rollout.overlap import declares_interleaving, list_wrapped
 from pz_agents.sdk.arguments import PLAY_SETTINGS, list_parameters, select_play_settings
-from pz_agents.sdk.loading import is_program, load_agent, load_object
+from pz_agents.sdk.loading import is_program, load_object, open_agent
 from pz_agents.sdk.recording import Sampling
 from pz_agents.types import Action, Step, Turn
 from pz_envs._records.splits import warn_once
@@ -62,7 +62,7 @@ def load_trainee(
     kwargs: Mapping[str, Any],
     *,
     records: bool = True,
-    load: Callable[..., Any] = load_agent,
+    load: Callable[..., Any] = open_agent,
 ) -> Any:
     """Return the agent ``spec`` so that its actions hold all its calls of ``model``.
 
@@ -76,7 +76,7 @@ def load_trainee(
         load: stands in for ``load_agent``.
     """
     if spec == "zeroshot":
-        return load_agent(spec, model=model, kwargs={**play, **kwargs})
+        return open_agent(spec, model=model, kwargs={**play, **kwargs})
     sampling = Sampling(play.get("temperature"), play.get("max_new_tokens"))
     taken = select_play_settings(load_object(spec), play)
     taken |= {name: value for name, value in play.items() if name not in PLAY_SETTINGS}
@@ -84,7 +84,7 @@ def load_trainee(
         if play.get(name) and name not in taken:
             warn_once(f"`{name}` has no effect: the agent {spec} has no parameter of that name")
     if is_program(spec):
-        agent: Any = load_agent(spec, model=model, kwargs={**taken, **kwargs})
+        agent: Any = open_agent(spec, model=model, kwargs={**taken, **kwargs})
         agent.proxy.sampling = sampling
         return agent
     if spec in _RECORD_THEMSELVES or not records:

@@ -9,6 +9,7 @@ from pz_agents.algorithms import Algorithm, find_trainer, name_algorithm
 from pz_agents.config import convert_scalars, has_place, merge_settings, set_nested
 from pz_agents.config.files import read_settings_file
 from pz_agents.config.origins import DEFAULT, USER, Origin, Source, merge_sources, replace_origins
+from pz_agents.keys import allow_keys
 from pz_agents.methods import LEARN, method_name, trainer_name
 from pz_agents.models import merge_adapter
 from pz_agents.models.files.folders import holds_model, is_adapter
@@ -33,6 +34,7 @@ def read_config(path: Path) -> dict[str, Any]:
     if values.keys() >= IN_EVERY_STORED_RUN and path.suffix == ".json":
         return {**upgrade_config(values, path.parent), "preset": NONE}
     values.pop(FORMAT_KEY, None)
+    allow_keys(values)  # the user's own file, unlike a run's
     if isinstance(values.get("buffer"), dict):
         raise ConfigError(f"{path} is a file of Trinity's. {Translation(values).explain()}")
     return values

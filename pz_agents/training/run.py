@@ -34,6 +34,7 @@ from pz_agents.errors import (
     is_out_of_memory,
 )
 from pz_agents.interrupt import Interrupt
+from pz_agents.keys import check_keys, keys_of_command
 from pz_agents.models import fetch_model, list_commits
 from pz_agents.models.files.commits import keep_commits
 from pz_agents.rollout.failures import find_request_error
@@ -135,7 +136,8 @@ def train(
         ModelError: the model cannot be trained, memory ran out, or its loss is no longer finite.
         LostError: a learner rank died, again and again; the same call resumes the run.
     """
-    return train_with(settings, Path(folder), resume, on_progress, parts)
+    with keys_of_command(settings.resolved()):
+        return train_with(settings, Path(folder), resume, on_progress, parts)
 
 
 def train_with(
@@ -167,6 +169,7 @@ def train_with(
     ):
         has_explorer = parts.get("wait") is not None
         settings = keep_stored_values(settings, folder, resume, is_shared=has_explorer)
+        check_keys(settings.resolved())
         if settings.minutes == 0 and not checkpoint.candidates(folder, resume):
             raise ConfigError(f"`minutes=0` ends a stopped run, and {folder} has no saved step")
         trainer = find_trainer(settings)

@@ -8,6 +8,7 @@ from pathlib import Path
 from rich.console import Console
 
 from pz_agents.commands.waiting import show_wait
+from pz_agents.keys import check_keys, choose_key
 from pz_agents.learner.memory import Machine
 from pz_agents.models import list_commits
 from pz_agents.models.files.commits import keep_commits
@@ -82,6 +83,7 @@ def measure_selection(
         wanted = [job.spec for job in runner.first_owed(cells, limit)]
         refuse_jobs(cells, fetch_models(wanted, weights=True))
         owed = runner.first_owed(cells, limit)
+        _check_keys(owed)
         on_cpu = not node.devices and any(cell.need.gpus for cell in owed)
         gpu_hour = 0.0 if on_cpu else gpu_price
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_hour)
@@ -149,6 +151,14 @@ def _list_in_suite(
         named = [job for job in cells if selection.by_hand or job.spec in selection.added]
         with hold_suite(runs, name):
             drop_unstarted(runs, name, named, before)
+
+
+def _check_keys(jobs: Sequence[Job]) -> None:
+    """Refuse cells whose table or run would send a key to a server that the user has not named."""
+    for job in jobs:
+        check_keys(job.spec.model_dump())
+        for model in api_models(job.spec):
+            choose_key(model)
 
 
 def _show_both(

@@ -10,6 +10,7 @@ from typing import Any
 
 from pz_agents.config import merge_settings, parse_settings
 from pz_agents.config.files import SUFFIXES, read_settings_file, read_settings_value
+from pz_agents.keys import allow_keys
 from pz_bench.matrix.inclusion import include_matrix, remove_matrix
 from pz_bench.matrix.paths import resolve_paths
 from pz_bench.matrix.schema import Matrix, Row
@@ -56,6 +57,7 @@ def load_matrix(source: str | Mapping[str, Any], overrides: Overrides = ()) -> M
     values = read_settings_file(path)
     if path.parent != BUILT_IN:
         values = resolve_paths(values, path.parent)
+        allow_keys(values)
     return parse_matrix({"name": path.stem} | values, overrides, source)
 
 

@@ -26,6 +26,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from pz_agents.keys import keys_of_command
 from pz_agents.learner.memory import Machine, size_text
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_agents.training.full_disk import describe_full_disk
@@ -230,8 +231,9 @@ def run_jobs(
     pool = _Pool(runs, board, max(workers, 1), view, launch or launcher, may_not, schedule)
     pool.allowance = allowance
     try:
-        pool.run()
-        pool.retry_locked(node)
+        with keys_of_command([job.spec.model_dump() for job in jobs if job.state == "owed"]):
+            pool.run()
+            pool.retry_locked(node)
     finally:
         pool.stop()
         launcher.end_idle()

@@ -16,7 +16,7 @@ from pz_agents.models.openai.spec import estimate_context, parse_spec
 from pz_agents.models.prices import Spending
 from pz_agents.models.protocol import ChatModel, Completion, GenerateRequest
 from pz_agents.rollout.probe import Move
-from pz_agents.sdk.loading import load_agent
+from pz_agents.sdk.loading import open_agent
 from pz_agents.types import shared_length
 from pz_bench.cell import CellSpec
 from pz_bench.runner.evaluation import agent_kwargs_of
@@ -84,7 +84,7 @@ def measure_bill(spec: CellSpec, game: ProbedGame) -> BillRange:
     if name not in PROMPTED:
         shared = kwargs.keys() & {"template", "history", "max_new_tokens"}
         name, kwargs = "zeroshot", {key: kwargs[key] for key in shared}
-    agent = load_agent(name, model=model, kwargs=kwargs)
+    agent = open_agent(name, model=model, kwargs=kwargs)
 
     def play(moves: Sequence[Move], turns: int, thought: str) -> Spending:
         cycle = itertools.chain(moves[:1], itertools.cycle(moves[1:] or moves))

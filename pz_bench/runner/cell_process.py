@@ -331,14 +331,14 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None, 
     """
     from pz_agents.evaluation.plan import check_tools
     from pz_agents.evaluation.trained import load_player
-    from pz_agents.models import load_model
+    from pz_agents.models import open_model
 
     source = store.parent_folder(folder, "trained_on")
     options: dict[str, Any] = {}
     if spec.is_trained:
         model, options = _load_trained(spec, _checked_policy(source, best=spec.best))
     else:
-        model = None if spec.model is None else load_model(spec.model)
+        model = None if spec.model is None else open_model(spec.model)
         if "torch" in sys.modules:
             sys.modules["torch"].set_num_threads(1)
     if spec.algorithm == TEMPLATED:
@@ -356,7 +356,7 @@ def _load_trained(spec: CellSpec, policy: Path) -> tuple[LanguageModel | None, d
 
     from pz_agents.cluster.engine import engine_model
     from pz_agents.errors import EngineStartError
-    from pz_agents.models import load_model
+    from pz_agents.models import open_model
     from pz_agents.runtime import Resources
 
     settings = training_settings(spec)
@@ -370,12 +370,12 @@ def _load_trained(spec: CellSpec, policy: Path) -> tuple[LanguageModel | None, d
         gpus = Resources(gpus=torch.cuda.device_count())
         alone = settings.model_copy(update=_ALONE)
         try:
-            return load_model(engine_model(alone, str(policy), gpus)), {}
+            return open_model(engine_model(alone, str(policy), gpus)), {}
         except EngineStartError as error:  # the training may have gone on without it too
             if settings.vllm_required:
                 raise
             _logger.warning("pz's sampler plays, since vLLM does not start: %s", error)
-    return load_model(str(policy)), {}
+    return open_model(str(policy)), {}
 
 
 def _update_cell(folder: Path, **values: Any) -> None:

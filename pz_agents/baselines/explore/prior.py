@@ -6,7 +6,7 @@ import numpy as np
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import AgentError
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings
@@ -30,7 +30,7 @@ class Adviser:
     """
 
     def __init__(self, model: str) -> None:
-        loaded = load_model(model)
+        loaded = open_model(model)
         if not isinstance(loaded, TransformersModel):
             raise AgentError(f"explore teaches its prior, and cannot teach {model}; give a folder")
         self._prior = LanguagePrior(loaded, LanguageSettings(model=model))

@@ -22,7 +22,7 @@ from pz_agents.errors import EngineStartError, WrongModelError
 from pz_agents.learner.state import trained_weights
 from pz_agents.llm_rl.trl_backend.arguments import make_arguments
 from pz_agents.llm_rl.trl_backend.updater import TrlUpdater, whole_tensor
-from pz_agents.models import load_model, model_folder, name_model, parse_name, vllm
+from pz_agents.models import model_folder, name_model, open_model, parse_name, vllm
 from pz_agents.models.chat.template_arguments import split_arguments
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.remote import limit_threads
@@ -72,7 +72,7 @@ class TrlModels:
         if engine is not None:
             self.sampler = _Engine(trainer.vllm_generation, folder, engine, **naming)
         elif trainer.is_fsdp_enabled:
-            self.sampler = load_model(spec, device=ANY_GPU)
+            self.sampler = open_model(spec, device=ANY_GPU)
             if settings.lora_rank:
                 add_adapter(self.sampler.network, settings.lora_rank, seed=0)
 

@@ -77,7 +77,6 @@ from pz_agents.models.protocol import (
 from pz_agents.models.records import Record, note_record
 from pz_agents.models.stop_texts import has_answer
 from pz_agents.models.throttle import MAX_LIMIT, Throttle, read_concurrency
-from pz_agents.models.transport import choose_transport
 from pz_agents.types import Ids, LogProbs
 
 _NO_LOG_PROBS = np.empty(0, np.float32)
@@ -108,7 +107,7 @@ def openai_model(spec: str, *, device: str | None = None) -> OpenAIModel:
         ModelError: the spec cannot be read.
         ConfigError: the package ``openai`` is not installed.
     """
-    return OpenAIModel(*parse_spec(choose_transport(spec)))
+    return OpenAIModel(*parse_spec(spec))
 
 
 class OpenAIModel(ChatModel):

@@ -6,7 +6,6 @@ server does next that decides whether a run ends.
 
 import contextlib
 import os
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -14,11 +13,9 @@ from concurrent.futures import Future, wait
 from typing import Any
 
 from pz_agents.errors import ModelError
+from pz_agents.keys import find_default_variable
 from pz_agents.models.openai.responses import TOKEN_LIMITS
 
-OPENAI_KEY = "OPENAI_API_KEY"
-
-_OPENAI_HOST = re.compile(r"https://(?:\w+\.)?api\.openai\.com(?::443)?(?:/|$)", re.IGNORECASE)
 _PROBE, _PROBE_TOKENS = "Say OK.", 16
 _TOOL_FIELDS = ("tools", "tool_choice", "parallel_tool_calls")
 _OPEN_REQUESTS_SECONDS = 60.0
@@ -34,8 +31,7 @@ def choose_key_variable(url: str, named: str | None) -> str | None:
         if not os.environ.get(named):
             raise ModelError(f"key_env={named}: that environment variable is not set")
         return named
-    is_base_url = url.rstrip("/") == os.environ.get("OPENAI_BASE_URL", "").rstrip("/")
-    return OPENAI_KEY if is_base_url or _OPENAI_HOST.match(url) else None
+    return find_default_variable(url)
 
 
 class Access:

@@ -19,15 +19,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
+from pz_agents.keys import OPENAI_KEY
 from pz_agents.models.billing import Billing
 from pz_agents.models.metering import Answered, Meter
-from pz_agents.models.openai.access import (
-    OPENAI_KEY,
-    Access,
-    choose_key_variable,
-    shrink_probe,
-    write_probe,
-)
+from pz_agents.models.openai.access import Access, choose_key_variable, shrink_probe, write_probe
 from pz_agents.models.openai.cut_prompts import CutWatch
 from pz_agents.models.openai.refusals import (
     Habits,

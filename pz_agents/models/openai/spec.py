@@ -10,10 +10,11 @@ import pydantic
 
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError
+from pz_agents.keys import split_address
 from pz_agents.models._specs import parse_name
 from pz_agents.models.openai.connection import AZURE_ADVICE
 from pz_agents.models.openai.context import Estimate
-from pz_agents.models.prices import find_known_model, split_address
+from pz_agents.models.prices import find_known_model
 
 _OWN_FIELDS = frozenset({"model", "messages", "prompt", "stream", "n"})
 

@@ -34,7 +34,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, GenerationConfig
 from pz_agents._interleave import let_others_run
 from pz_agents.config import Settings
 from pz_agents.errors import EngineMissing, EngineStartError, ModelError, WrongModelError
-from pz_agents.models import load_model, merge_adapter, model_folder, name_model, parse_name
+from pz_agents.models import merge_adapter, model_folder, name_model, open_model, parse_name
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.template_arguments import split_arguments
 from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
@@ -131,7 +131,7 @@ def vllm_model(spec: str, *, device: str | None = None) -> LanguageModel:
         if settings.required:
             raise EngineMissing(f"vLLM is not installed. Install it: {INSTALL}")
         _logger.warning("vLLM is not installed; transformers serves %s instead", folder)
-        return load_model(folder, device=device)
+        return open_model(folder, device=device)
     path, arguments = model_folder(folder), split_arguments(folder)[1]
     return VllmModel(path, settings, name=name_model(folder), template_arguments=arguments)
 

@@ -10,7 +10,7 @@ import torch
 from safetensors.torch import load_file, save_file
 from transformers import LlamaConfig, LlamaForCausalLM
 
-from pz_agents.models import is_named, load_model, model_folder
+from pz_agents.models import is_named, model_folder, open_model
 from pz_agents.models._cpu import uses_bfloat16
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.adapter_base import make_portable
@@ -76,7 +76,7 @@ def make_taught_prior(recipe: PriorRecipe, folder: Path, cache: Path, say: _Say)
         _halve_weights(unfinished)
         write_trained(unfinished, map(_game_key, recipe.games), recipe.model or "")
     if tests:
-        hits = find_hits(load_model(str(folder), device="cpu"), tests)
+        hits = find_hits(open_model(str(folder), device="cpu"), tests)
         chance = np.mean([lesson.chance for lesson in tests])
         say(
             f"in {len(tests)} states of held-out games, the favourite is the walkthrough's "

@@ -19,7 +19,7 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents.errors import ModelError
-from pz_agents.models import KINDS, _cpu, load_model, model_identity, starting_model
+from pz_agents.models import KINDS, _cpu, model_identity, open_model, starting_model
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.hidden_states import middle_layer
 from pz_agents.models.protocol import encode_after
@@ -129,7 +129,7 @@ def _load_lower_half(spec: str, is_random: bool, name: str) -> tuple[Any, _Read]
     """Return the tokenizer and the reader; ``name`` changes with the weights in a folder."""
     from pz_agents.models.network.architecture import decoder_layers
 
-    model: Any = load_model(starting_model(spec))
+    model: Any = open_model(starting_model(spec))
     network = model.network
     if is_random:
         with torch.random.fork_rng(devices=[]):

@@ -13,7 +13,7 @@ import numpy as np
 
 from pz_agents.acting.root_prior import GameKind
 from pz_agents.errors import ModelError
-from pz_agents.models import load_model, starting_model
+from pz_agents.models import open_model, starting_model
 from pz_agents.planner.graph import Node
 from pz_agents.planner.lessons import RECENT_EPISODES, SelfImitation
 from pz_agents.planner.policy import Policy
@@ -40,7 +40,7 @@ class FineTuner:
     def __init__(self, spec: str, settings: TeachingSettings, seed: int) -> None:
         from pz_agents.priorzero.language import LanguageLearner
 
-        model = load_model(starting_model(spec))
+        model = open_model(starting_model(spec))
         self.prior = load_own_prior(spec, model)
         self.prior.writer = OwnPrompt(model, spec, settings.template)
         self._settings, self.first_step = settings, settings.first_step

@@ -20,7 +20,7 @@ import torch
 from pz_agents.acting.root_prior import GameKind
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.cluster.pooled_model import PooledModel
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.policy_records.play import read_play_record, record_of_settings, write_play_record
 from pz_agents.priorzero.engine_probe import EngineProbe
@@ -118,7 +118,7 @@ def make_learners(
 
 def write_random_model(spec: str, target: Path, seed: int) -> None:
     """Write the architecture and the tokenizer of ``spec``, with newly initialized weights."""
-    model: Any = load_model(spec, device="cpu")
+    model: Any = open_model(spec, device="cpu")
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
         model.load_state(type(model.network)(model.network.config).state_dict())

@@ -29,7 +29,7 @@ from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.acting.warm_start.settings import OptionalWarmStart
 from pz_agents.learner.workload import USED_TURNS, Workload
-from pz_agents.models import KINDS, load_model, untrainable
+from pz_agents.models import KINDS, open_model, untrainable
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.planner.actor import Exploration, PlannerActor, Play
 from pz_agents.planner.agent import PlannerAgent
@@ -380,7 +380,7 @@ class GuidedPlannerAgent(PlannerAgent):
             self.text_prior = learned = LearnedPrior(language)
             learned.load_policy(place)
         elif self._weights.best or mode == "prior":
-            self._prior = make_prior(load_model(language.model), language)
+            self._prior = make_prior(open_model(language.model), language)
 
     def _new_actor(self, policy: Policy, settings: Any, slots: int) -> Any:
         if self._prior and self._mode != "both":

@@ -10,7 +10,7 @@ from pz_agents.acting.policy_files import find_start, read_settings
 from pz_agents.acting.root_prior import GameKind
 from pz_agents.acting.warm_start.actor import WarmPrior
 from pz_agents.acting.warm_start.policy import WarmPolicy
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.planner.learner import PlannerLearner
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.profile import find_common_sentences
@@ -115,7 +115,7 @@ class ModelPrior(PlannerPrior):
         elif self._tuner and language.kind == "own":
             scorer = self._tuner.prior
         else:
-            scorer = make_prior(load_model(language.model), language)
+            scorer = make_prior(open_model(language.model), language)
         if self._tuner and resumed:
             self._tuner.load(resumed)
         super().__init__(settings, scorer, stored)

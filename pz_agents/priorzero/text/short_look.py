@@ -9,7 +9,7 @@ from pz_agents.acting.actor import PriorActor
 from pz_agents.acting.collector import Collector
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.models.size import count_parameters
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.priorzero.prior_settings import LEARNED
@@ -42,7 +42,7 @@ def _look(language: LanguageSettings, settings: PlaySettings) -> tuple[str, str]
         return "own", "is large"
     if parameters >= _SLOW_ON_CPU and not torch.cuda.is_available():
         return LEARNED, "is too slow to score every turn on a CPU"
-    gains = _play(make_prior(load_model(language.model), language), settings) - _play(
+    gains = _play(make_prior(open_model(language.model), language), settings) - _play(
         None, settings
     )
     if gains.mean() > 2 * gains.std() / len(gains) ** 0.5:

@@ -13,7 +13,7 @@ from pydantic import Field, field_validator, model_validator
 
 from pz_agents.acting.root_prior import GameKind, PriorInput
 from pz_agents.config import Settings
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.planner.replay import Episode
 from pz_agents.priorzero.prior import LanguageSettings, OwnPromptPrior
@@ -98,4 +98,4 @@ def list_states(episode: Episode, game: GameKind) -> Iterator[PriorInput]:
 def load_own_prior(spec: str, model: LanguageModel | None = None) -> OwnPromptPrior:
     """Return the prior that asks the model ``spec`` as it plays; ``model``: if it is loaded."""
     settings = LanguageSettings(model=spec, kind="own", reduction="sum", history=sys.maxsize)
-    return OwnPromptPrior(model or load_model(spec), settings)
+    return OwnPromptPrior(model or open_model(spec), settings)

@@ -5,7 +5,7 @@ from typing import Any
 
 from pz_agents.acting.actor import PriorActor
 from pz_agents.acting.policy_files import policy_folder, read_settings
-from pz_agents.models import load_model
+from pz_agents.models import open_model
 from pz_agents.planner.policy import Policy
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.priorzero.model_files import trained_model
@@ -42,7 +42,7 @@ class TaughtPlannerAgent(WarmPlannerAgent):
             if taught := trained_model(policy):
                 self._model_prior = load_own_prior(str(taught))
             else:
-                self._model_prior = settings.prior(load_model(settings.language.model))
+                self._model_prior = settings.prior(open_model(settings.language.model))
         super().__init__(
             folder=folder, mode="both" if mode in ("guided", "teacher") else mode, **kwargs
         )
@@ -68,4 +68,4 @@ def load_taught_player(folder: Path, **kwargs: Any) -> TaughtPlannerAgent | Zero
         template = NATIVE  # to write commands, an untaught model needs the rules and the list
     spec = str(trained_model(policy) or language.model)
     recorded = read_play_record(spec).agent_kwargs(evaluation=True)
-    return ZeroShot(load_model(spec), **{"template": template, **recorded, **kwargs})
+    return ZeroShot(open_model(spec), **{"template": template, **recorded, **kwargs})

@@ -211,7 +211,7 @@ def test_a_run_nears_its_teacher_with_one_episode_a_task(relative, tmp_path, see
 
 def test_playing_loads_no_teacher_and_learning_loads_one(monkeypatch):
     loaded = []
-    monkeypatch.setattr(distill, "load_model", lambda name: loaded.append(name) or model(name))
+    monkeypatch.setattr(distill, "open_model", lambda name: loaded.append(name) or model(name))
     options = distill.Options(teacher_model="tiny")
     agent = ZeroShot(model("mini"), max_new_tokens=3, choose="whole")
     context = RolloutContext(agent, lambda _: Hall(), Limits(2), 0, 2, 2, options)

@@ -156,7 +156,7 @@ def test_two_ranks_on_two_ray_nodes_give_the_update_of_one(micro, tmp_path):
 
 def test_a_frozen_prior_that_keeps_failing_ends_the_run(tmp_path, monkeypatch):
     mute = ScriptedModel(["no list"])
-    monkeypatch.setattr("pz_agents.priorzero.prior_trainer.load_model", lambda spec, **_: mute)
+    monkeypatch.setattr("pz_agents.priorzero.prior_trainer.open_model", lambda spec, **_: mute)
     settings = paper("tiny", steps=4, wm_llm_ratio=1, language={"kind": "generate"})
     with pytest.raises(ModelError, match="in 3 collections in a row"):
         train(settings, tmp_path)
