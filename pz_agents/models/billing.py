@@ -1,9 +1,8 @@
-"""Says what a request to an API model may cost at its worst, and bills what it did cost."""
+"""Says what a request to an API model may cost at its worst, and what it did cost."""
 
 from pz_agents.models.metering import Meter
 from pz_agents.models.prices import KnownModel, Price, Spending
 from pz_agents.models.protocol import Usage
-from pz_agents.models.records import Record
 from pz_agents.models.reservations import Amount
 
 _FIRST_MARKUP = 10.0
@@ -29,36 +28,49 @@ class Billing:
 
     def find_worst(self, meter: Meter, bound: Usage) -> Amount:
         """Return the most that a request may take whose tokens stay within ``bound``."""
-        prompt_tokens = bound.prompt_tokens + self._excess.prompt_tokens
-        sampled_tokens = bound.sampled_tokens + self._excess.sampled_tokens
-        price = self._find_rates(meter, prompt_tokens)
+        most = self.find_most(bound)
+        price = self._find_rates(meter, most.prompt_tokens)
         markup = self._markup
         if markup is None:
             markup = 0.0 if price is _NOMINAL_PRICE else _FIRST_MARKUP
-        uncached = Spending(prompt_tokens, sampled_tokens)
-        written = uncached._replace(cache_write_tokens=prompt_tokens)
-        usd = markup * max(price.usd(uncached), price.usd(written))
-        return Amount(usd, prompt_tokens + sampled_tokens)
+        written = most._replace(cache_write_tokens=most.prompt_tokens)
+        usd = markup * max(price.usd(most), price.usd(written))
+        return Amount(usd, most.prompt_tokens + most.sampled_tokens)
 
-    def bill(self, meter: Meter, record: Record, spending: Spending, stated: float | None) -> None:
-        """Count a try in the meter and in the request's record; ``stated`` is the server's cost."""
+    def find_most(self, bound: Usage) -> Spending:
+        """Return the most tokens that the server may bill for a request within ``bound``."""
+        prompt_tokens = bound.prompt_tokens + self._excess.prompt_tokens
+        sampled_tokens = bound.sampled_tokens + self._excess.sampled_tokens
+        return Spending(prompt_tokens, sampled_tokens, requests=1)
+
+    def price_unanswered(self, meter: Meter, spending: Spending) -> Spending:
+        """Return the spending of a try without an answer, at the highest rates of any answer."""
         price = self._find_rates(meter, spending.prompt_tokens)
-        listed = price.usd(spending)
-        if listed:
+        markup = self._markup or (0.0 if price is _NOMINAL_PRICE else 1.0)
+        if not markup or (markup == 1 and price == meter.price):
+            return spending
+        return spending.with_cost(markup * price.usd(spending))
+
+    def price_answer(
+        self, meter: Meter, spending: Spending, stated: float | None = None, tier: str = ""
+    ) -> Spending:
+        """Return the spending of an answer, with its own cost unless the meter's price holds.
+
+        ``stated`` is the cost that the answer names, and ``tier`` its tier of service.
+        """
+        price = self._find_rates(meter, spending.prompt_tokens, tier)
+        if stated is None and price is not _NOMINAL_PRICE and price != meter.price:
+            stated = price.usd(spending)
+        if listed := self._find_rates(meter, spending.prompt_tokens).usd(spending):
             least = 0.0 if price is _NOMINAL_PRICE else 1.0
             self._markup = max(self._markup or least, (stated or 0.0) / listed)
-        if stated is not None:
-            spending = spending.with_cost(stated)
-        elif price is self._known.long_price:
-            spending = spending.with_cost(listed)
-        meter.add(spending)
-        if (usd := meter.usd(spending)) is not None:
-            record.usd = round((record.usd or 0.0) + usd, 9)
+        return spending if stated is None else spending.with_cost(stated)
 
-    def _find_rates(self, meter: Meter, prompt_tokens: int) -> Price:
-        known = self._known
+    def _find_rates(self, meter: Meter, prompt_tokens: int, tier: str = "") -> Price:
         if meter.price is None or meter.price.is_free:
             return _NOMINAL_PRICE
-        if known.long_price and meter.price == known.price and prompt_tokens > known.long_from:
-            return known.long_price
-        return meter.price
+        if meter.price != self._known.price:  # the user's price
+            return meter.price
+        known = self._known.tiers.get(tier, self._known)
+        is_long = prompt_tokens > known.long_from
+        return (known.long_price if is_long else None) or known.price or meter.price

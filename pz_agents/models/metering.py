@@ -6,7 +6,6 @@ import logging
 import os
 import pkgutil
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -22,8 +21,6 @@ METER_VARIABLE = "PZ_METER"
 
 _alive: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 """The spec of each API model that ``load_model`` has made."""
-
-_RECENT_SECONDS = 300.0
 
 _logger = logging.getLogger(__name__)
 
@@ -66,9 +63,9 @@ class Meter:
         """Return a context for one try, which is entered once its ``worst`` cost fits."""
         return contextlib.nullcontext()
 
-    def was_answered(self) -> bool:
-        """Return whether the model has lately answered the same payer in another process."""
-        return False
+    def find_last_answer(self) -> float:
+        """Return when the model last answered the same payer, in any process; 0 if not known."""
+        return 0.0
 
     def note_rate_limit(self, seconds: float) -> None:
         """Take note that a request waits so long for a rate limit."""
@@ -83,12 +80,12 @@ class Meter:
             self.total = sum_spending((self.total, spending))
 
 
-def is_recent(bill: Path) -> bool:
-    """Return whether the file ``bill`` was written in the last few minutes."""
+def read_bill_time(bill: Path) -> float:
+    """Return when the file ``bill`` was last written; 0 if there is none."""
     try:
-        return time.time() - bill.stat().st_mtime < _RECENT_SECONDS
+        return bill.stat().st_mtime
     except FileNotFoundError:
-        return False
+        return 0.0
 
 
 def attach_inherited_meter(model: Any, spec: str) -> None:

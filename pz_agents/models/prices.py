@@ -20,6 +20,9 @@ from pz_agents.keys import split_address
 from pz_agents.models.globs import best_glob
 from pz_envs.errors import ConfigError
 
+TIER = "service_tier"
+"""What answers and the list of prices call a tier of service."""
+
 _CLOSED_WEIGHTS = re.compile(r"gpt-\d|o\d\b|chatgpt-|claude-|gemini-|grok-", re.IGNORECASE)
 _RATES = {
     "read": "input_mtok",
@@ -122,12 +125,14 @@ class KnownModel(NamedTuple):
     """A model's context in tokens and its price; None for what is not listed.
 
     A request whose prompt has over ``long_from`` tokens is billed at ``long_price``.
+    ``tiers`` has the prices of other tiers of service, such as `priority`.
     """
 
     context: int | None = None
     price: Price | None = None
     long_from: int = 0
     long_price: Price | None = None
+    tiers: Mapping[str, KnownModel] = {}
 
 
 @functools.cache
@@ -136,11 +141,16 @@ def find_known_model(name: str, url: str) -> KnownModel:
     model = _find_listing(name, url)
     if model is None:
         return KnownModel()
-    # Where the price follows the time of day, the highest keeps a limit safe.
+    names = {variant.when.get(TIER) for variant in model.price_variants or ()} - {None}
+    tiers = {name: _find_prices(model, {TIER: name}) for name in names}
+    return _find_prices(model, {})._replace(context=model.context_window, tiers=tiers)
+
+
+def _find_prices(model: Any, context: Mapping[str, str]) -> KnownModel:
+    """Return a listed model's prices. If they follow the time of day, these are the highest."""
     now = datetime.now(UTC)
-    hourly = (model.get_prices(now.replace(hour=hour)) for hour in range(24))
-    known = max(map(_read_prices, hourly), key=lambda k: k.price.write if k.price else 0.0)
-    return known._replace(context=model.context_window)
+    hourly = (model.get_prices(now.replace(hour=hour), context) for hour in range(24))
+    return max(map(_read_prices, hourly), key=lambda k: k.price.write if k.price else 0.0)
 
 
 def _find_listing(name: str, url: str) -> Any:

@@ -26,9 +26,9 @@ from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import LimitReachedError
 from pz_agents.models.metering import (
     METER_VARIABLE,
-    is_recent,
     list_meters,
     pass_on_meter,
+    read_bill_time,
     sum_spending,
 )
 from pz_agents.models.prices import (
@@ -148,10 +148,10 @@ class RunMeter(LoggingMeter):
         super().add(spending)
         self._write(spending)
 
-    def was_answered(self) -> bool:
-        """Return whether any process of the run has lately got an answer of this model."""
+    def find_last_answer(self) -> float:
+        """Return when any process of the run was last billed, if this model has answered it."""
         spending = read_bill(self._folder).models.get(self._model, Spending())
-        return spending.requests > 0 and is_recent(self._folder / SPENDING)
+        return read_bill_time(self._folder / SPENDING) if spending.requests else 0.0
 
     def _find_left(self) -> dict[str, float]:
         limit = self._terms.max_usd or 0.0

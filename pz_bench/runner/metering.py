@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.errors import LimitReachedError, ModelError
-from pz_agents.models.metering import Meter, is_recent, list_api_models
+from pz_agents.models.metering import Meter, list_api_models, read_bill_time
 from pz_agents.models.prices import Spending, price_of
 from pz_agents.models.reply_log import LoggingMeter, wait_for_replies
 from pz_agents.models.reservations import FindWorst
@@ -80,9 +80,9 @@ class CellMeter(LoggingMeter):
             write_spending(self._folder, self.total, self._other_model)
             self._ledger.add(self._folder.name)
 
-    def was_answered(self) -> bool:
-        """Return whether the model has lately answered any cell of the store."""
-        return _was_answered(self._folder, self._other_model)
+    def find_last_answer(self) -> float:
+        """Return when the model last answered any cell of the store."""
+        return _find_last_answer(self._folder, self._other_model)
 
     def note_rate_limit(self, seconds: float) -> None:
         """Show in the cell's progress that a request waits."""
@@ -115,9 +115,9 @@ class TrainingMeter(RunMeter):
         super().add(spending)
         self._ledger.add(self._cell.name)
 
-    def was_answered(self) -> bool:
-        """Return whether the model has lately answered this training, or a cell of the store."""
-        return super().was_answered() or _was_answered(self._cell, self._spec)
+    def find_last_answer(self) -> float:
+        """Return when the model last answered this training, or a cell of the store."""
+        return max(super().find_last_answer(), _find_last_answer(self._cell, self._spec))
 
     def note_rate_limit(self, seconds: float) -> None:
         """Show in the cell's progress that a request waits."""
@@ -139,16 +139,18 @@ def _find_first_spec(folder: Path, model: str) -> str:
     return next((spec for spec in specs if drop_transport(spec) == model), model)
 
 
-def _was_answered(folder: Path, other_model: str) -> bool:
-    """Return whether a cell was lately billed that has this model of the cell in ``folder``."""
+def _find_last_answer(folder: Path, other_model: str) -> float:
+    """Return when a cell was last billed that has this model of the cell in ``folder``."""
+    latest = 0.0
     for cell_id in Ledger(folder.parent).read_latest():
         sibling = folder.parent / cell_id
         with contextlib.suppress(DataError):  # `--fresh` may have deleted it
-            if any(map(is_recent, sibling.glob(SPENDING_FILES))):
+            bills = (*sibling.glob(SPENDING_FILES), *(sibling / TRAIN).glob(SPENDING_FILES))
+            if (billed := max(map(read_bill_time, bills), default=0.0)) > latest:
                 model = drop_transport(other_model or read_cell(folder).spec.model)
                 if model in drop_transport(api_models(read_cell(sibling).spec)):
-                    return True
-    return False
+                    latest = billed
+    return latest
 
 
 @contextlib.contextmanager

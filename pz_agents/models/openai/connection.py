@@ -1,6 +1,6 @@
 """Sends one request to an OpenAI-compatible server until it is answered or refused for good.
 
-A failure that may pass is repeated, and a rate limit is waited for; neither changes any request.
+A failure that may pass is repeated, and a rate limit is waited for; neither changes any reply.
 After a wrong request, an adaptable field is sent in another way. That becomes one of the ``Habits``
 only once the changed request is answered. Every try passes the meter and the request's record.
 Every try waits for room in the ``Throttle``, which learns from its end.
@@ -15,7 +15,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
@@ -40,11 +40,14 @@ from pz_agents.models.openai.refusals import (
 from pz_agents.models.openai.replies import (
     first_choice,
     is_aborted,
+    is_blank,
     objects_in,
     read_cost,
+    read_tier,
     read_usage,
 )
-from pz_agents.models.openai.responses import read_token_limit
+from pz_agents.models.openai.responses import TOKEN_LIMITS, read_response, read_token_limit
+from pz_agents.models.openai.token_rate import TokenRate, is_cut
 from pz_agents.models.prices import Spending, find_known_model
 from pz_agents.models.protocol import Usage
 from pz_agents.models.records import Record
@@ -59,7 +62,9 @@ AZURE_ADVICE = (
 
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 8.0
 _LONGEST_WAIT = 600.0
-"""Seconds that a request waits between its tries, all together."""
+"""Seconds that a request waits between its tries, all together, while none is answered."""
+_RECENT_SECONDS = 300.0
+"""How long an answer to another process shows that the key is valid."""
 _QUOTA_SECONDS = 75.0
 """How long a 429 for spent credit is repeated. Some vendors word a limit per minute like that."""
 _ACCESS_SECONDS = 1.5
@@ -133,7 +138,7 @@ class Connection:
         self._habits = Habits(left_out=left_out)
         self._throttle, self._complete_usage = throttle, complete_usage
         self._told: set[str] = set()
-        self._cuts, self._access = CutWatch(), Access()
+        self._cuts, self._access, self._token_rate = CutWatch(), Access(), TokenRate()
         self._lock = threading.Lock()
         self._card: Mapping[str, Any] | None = None
         self._listings, self._may_list = 0, True
@@ -200,19 +205,27 @@ class Connection:
         tries = _Tries(self._retries)
         lessons = [(self._habits, "")]  # each way to ask, with what is new in it
         is_guess = False
+        may_lower = fixed.keys().isdisjoint(TOKEN_LIMITS)
         while True:
             habits = lessons[-1][0]
             sent = {**habits.apply(fixed, adaptable), "model": self._name}
-            body = translate(sent)
+            lowered = self._token_rate.lower_limit(sent) if may_lower else {}
+            body = translate({**sent, **lowered})
             with self._access.count_open():
                 answer, status, refusal = self._try(route, body, meter, record, tries)
+            if refusal is None and lowered and is_cut(answer, read_token_limit(body)):
+                may_lower = False
+                continue
             if refusal is None:
                 self._keep(lessons, is_guess=is_guess)
                 return Answered(answer, sent)
             kind = classify(status, refusal)
+            if kind == "out_of_tokens" and lowered:
+                may_lower = False
+                continue
             if kind == "out_of_tokens":  # the server has taken the fields
                 self._keep(lessons, is_guess=is_guess)
-            pause = tries.pause(kind, status, refusal)
+            pause = self._choose_pause(kind, status, refusal, meter, tries)
             if (kind, status) == ("no_access", 403) and not self._access.is_lost:
                 tries.forbidden += 1
                 if tries.forbidden == 1:  # only a second refusal is worth a probe
@@ -240,9 +253,27 @@ class Connection:
                 )
                 error.failure, error.is_guess = "no_reply", True
                 raise error
+            problem = self._describe_refusal(kind, status, refusal)
             # A limit of rate that outlasts the longest wait would fail every episode.
             record.refusal = kind = "no_access" if (kind, status) == ("passing", 429) else kind
-            raise _as_error(kind, self._describe_refusal(kind, status, refusal), status, refusal)
+            raise _as_error(kind, problem, status, refusal)
+
+    def _choose_pause(
+        self, kind: Kind, status: int, refusal: Refusal, meter: Meter, tries: _Tries
+    ) -> float | None:
+        """Return ``tries.pause``. A rate limit is waited for as long as others are answered."""
+        if status != 429:
+            return tries.pause(kind, status, refusal)
+        if self._access.answers > tries.answers:
+            tries.wait_anew(self._access.answers)
+        if kind != "passing":
+            return tries.pause(kind, status, refusal)
+        self._token_rate.note_rate_limit(refusal)
+        pause = tries.pause(kind, status, refusal)
+        if pause is None and meter.find_last_answer() > tries.waits_since:  # in another process
+            tries.wait_anew(self._access.answers)
+            return tries.pause(kind, status, refusal)
+        return pause
 
     def _find_cause(
         self, route: str, body: Mapping[str, Any], meter: Meter, record: Record
@@ -266,8 +297,10 @@ class Connection:
     def _pause_for_access(self, status: int, meter: Meter, tries: _Tries) -> float | None:
         """Return the seconds after which to repeat a refusal of the key; None: it is final."""
         access, pause = self._access, None
-        if not access.is_lost and (access.wait_for_answer() or meter.was_answered()):
-            pause = tries.pause_for_access(status, access.answers)
+        if not access.is_lost and (
+            access.wait_for_answer() or time.time() - meter.find_last_answer() < _RECENT_SECONDS
+        ):
+            pause = tries.pause_for_access(status)
         access.is_lost = pause is None
         return pause
 
@@ -285,7 +318,8 @@ class Connection:
             ticket.is_overloaded = status in OVERLOADED
             kind = refusal and classify(status, refusal)
             if kind == "out_of_tokens":
-                self._bill_unanswered(meter, record, read_token_limit(body) or 0)
+                self._token_rate.note_reply(limit := read_token_limit(body) or 0)
+                self._bill_unanswered(meter, record, limit)
             elif refusal and kind == "broken_reply":
                 self._bill_unanswered(meter, record, len(refusal.text) // 4)
                 self._warn_once(kind, f"a malformed reply counts as a move: {refusal.text[:200]}")
@@ -297,7 +331,8 @@ class Connection:
         return answer, status, refusal
 
     def _bill_unanswered(self, meter: Meter, record: Record, sampled: int) -> None:
-        self._billing.bill(meter, record, Spending(record.sent_tokens, sampled, requests=1), None)
+        spending = Spending(record.sent_tokens, sampled, requests=1)
+        _bill(meter, record, self._billing.price_unanswered(meter, spending))
 
     def _post(
         self,
@@ -337,12 +372,15 @@ class Connection:
             ) from error
         except (self._openai.OpenAIError, ValueError) as error:
             raise ModelError(f"{self._url} answered what cannot be read: {error}") from error
-        usage, failure = read_usage(answer), _failure_in(answer)
+        usage, failure = read_usage(answer), _failure_in(answer, body)
         billed = usage if failure else self._complete_usage(answer, record.sent_tokens)
         self._billing.note_excess(_bound_tokens(body), billed)
-        self._billing.bill(meter, record, billed, read_cost(answer))
+        priced = self._billing.price_answer(meter, billed, read_cost(answer), read_tier(answer))
+        if not failure or priced != Spending(requests=1):  # an error that names no cost has none
+            _bill(meter, record, priced)
         if failure:
             return None, *failure
+        self._token_rate.note_reply(billed.sampled_tokens)
         self._record_answer(record, body, answer, usage)
         return answer, 200, None
 
@@ -391,6 +429,8 @@ class Connection:
             hint = "Add ?api=responses or ?reasoning_effort=none to the model"
         elif "v1/responses" in refusal.text:
             hint = "The option ?api=responses or ?api=chat of the model chooses the API"
+        elif (kind, status) == ("passing", 429):
+            hint = "This rate limit lasts longer than pz waits. Repeat the command later"
         elif kind == "withheld":
             hint = "A content filter seems to refuse this prompt"
         elif "/openai/deployments/" in self._url:
@@ -416,6 +456,13 @@ class Connection:
         return (
             f"No connection to {url}, tried {count} times. Is the server up? Try: curl {url}/models"
         )
+
+
+def _bill(meter: Meter, record: Record, spending: Spending) -> None:
+    """Count a try in the meter and in the request's record."""
+    meter.add(spending)
+    if (usd := meter.usd(spending)) is not None:
+        record.usd = round((record.usd or 0.0) + usd, 9)
 
 
 def _bound_tokens(body: Mapping[str, Any]) -> Usage:
@@ -465,7 +512,7 @@ def _as_error(kind: Kind, problem: str, status: int, refusal: Refusal) -> ModelE
     return error
 
 
-def _failure_in(answer: Any) -> tuple[int, Refusal] | None:
+def _failure_in(answer: Any, body: Mapping[str, Any]) -> tuple[int, Refusal] | None:
     """Return the status and the refusal that an answer with status 200 stands for, if any."""
     if not isinstance(answer, Mapping):
         return None
@@ -481,6 +528,8 @@ def _failure_in(answer: Any) -> tuple[int, Refusal] | None:
         return 503, Refusal(None, f"the response was given up (status `{status}`)")
     if status in ("queued", "in_progress"):  # to ask again would start another one
         return 400, Refusal(None, f"the response is not finished (status `{status}`)")
+    if is_blank(read_response(answer), has_stops=bool(body.get("stop"))):
+        return 503, Refusal(None, "the reply was empty, and had no tokens")
     return None
 
 
@@ -493,6 +542,7 @@ class _Tries:
     forbidden: the refusals with status 403.
     denied: the seconds waited for access since the connection's last answer.
     answers: the connection's answers by then.
+    waits_since: the time since which ``waited`` counts.
     """
 
     retries: int
@@ -504,11 +554,15 @@ class _Tries:
     forbidden: int = 0
     denied: float = 0.0
     answers: int = 0
+    waits_since: float = field(default_factory=time.time)
 
-    def pause_for_access(self, status: int, answers: int) -> float | None:
-        """Return the pause after a refusal of the key, which has had ``answers`` so far."""
-        if status == 429 and answers > self.answers:  # the credit is not spent
-            self.denied, self.answers = 0.0, answers
+    def wait_anew(self, answers: int) -> None:
+        """Forget the pauses so far: the server has answered others, so the key has credit."""
+        self.waited = self.denied = 0.0
+        self.answers, self.waits_since = answers, time.time()
+
+    def pause_for_access(self, status: int) -> float | None:
+        """Return the pause after a refusal of the key."""
         patience = _QUOTA_SECONDS if status == 429 else _ACCESS_SECONDS
         if self.denied >= patience or self.waited >= _LONGEST_WAIT:
             return None
@@ -527,7 +581,7 @@ class _Tries:
             return None
         tries = self.limits if limited else self.failures
         asked = pause_of(refusal)
-        pause = min(_SHORTEST_PAUSE * 2.0**tries, _LONGEST_PAUSE)
+        pause = min(_SHORTEST_PAUSE * 2.0 ** min(tries, 16), _LONGEST_PAUSE)
         pause = pause if asked is None else max(asked, _SHORTEST_PAUSE)
         if self.waited + pause > _LONGEST_WAIT:
             return None

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pz_agents.models.chat.message import Message, ToolCall
-from pz_agents.models.prices import Spending
+from pz_agents.models.prices import TIER, Spending
 from pz_agents.models.stop_texts import find_stop
 from pz_agents.types import Finish
 from pz_envs._thoughts import drop_thoughts
@@ -192,6 +192,35 @@ def read_cost(answer: Any) -> float | None:
     if all(isinstance(cost, int | float) and 0 <= cost < math.inf for cost in costs):
         return math.fsum(costs)
     return None
+
+
+def read_tier(answer: Any) -> str:
+    """Return the tier of service that an answer names; empty if it names none."""
+    places = (answer, answer.get("usage")) if isinstance(answer, Mapping) else ()
+    tiers = (place.get(TIER) for place in places if isinstance(place, Mapping))
+    return next((tier for tier in tiers if isinstance(tier, str)), "")
+
+
+def is_blank(completion: Any, *, has_stops: bool) -> bool:
+    """Return whether the service has sent a reply of which the model has not written a token.
+
+    A model that ends its reply at once has written its end token. But with ``has_stops``, the
+    request's stop text may be all that it wrote.
+    """
+    choice = first_choice(completion)
+    message = choice.get("message")
+    parts: tuple[object, ...]
+    if isinstance(message, Mapping):
+        parts = (read_sampled_text(message), read_tool_calls(message), message.get("refusal"))
+    else:
+        parts = (choice.get("text") != "", choice.get("token_ids"))
+    if any(parts) or read_usage(completion).sampled_tokens:
+        return False
+    if not (reason := choice.get("finish_reason")):
+        return True
+    usage = completion.get("usage")
+    has_count = isinstance(usage, Mapping) and usage.get("completion_tokens") == 0
+    return has_count and str(reason).lower() == "stop" and not has_stops
 
 
 def read_sampled_text(message: Message) -> str:

@@ -5,6 +5,7 @@ import random
 import threading
 import time
 
+import genai_prices
 import pytest
 
 from pz_agents.errors import LimitReachedError
@@ -12,7 +13,6 @@ from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.billing import Billing
 from pz_agents.models.metering import Meter
 from pz_agents.models.prices import Price, Spending, find_known_model, price_of
-from pz_agents.models.records import Record
 from pz_agents.models.reservations import Amount, Reservations
 from pz_agents.training.spending import meter_run, read_bill
 from tests.support.strict_server import CrowdedServer, Refused, StrictServer, error
@@ -103,6 +103,22 @@ def test_long_prompt_is_billed_at_its_higher_rate():
     known, meter = find_known_model("gpt-6-luna", "https://api.openai.com/v1"), Meter()
     meter.price = known.price
     for prompt_tokens in (100_000, 300_000):
-        Billing(known).bill(meter, Record(), Spending(prompt_tokens), None)
+        meter.add(Billing(known).price_answer(meter, Spending(prompt_tokens)))
     assert known.context == 1_050_000
     assert meter.usd(meter.total) == pytest.approx(0.1 * 0.1 + 0.3 * 0.2)
+
+
+@pytest.mark.parametrize("tier", ["default", "priority", "flex", "unknown"])
+@pytest.mark.parametrize("prompt_tokens", [100, 300_000])
+def test_answer_is_billed_at_the_price_of_its_tier(tier, prompt_tokens, tmp_path):
+    usage = {"prompt_tokens": prompt_tokens, "completion_tokens": 2000}
+    choice = {"message": {"content": "look"}, "finish_reason": "stop"}
+    answer = Refused({"choices": [choice], "usage": usage, "service_tier": tier}, 200)
+    with StrictServer(lambda body: answer) as server:
+        for name, prices in (("listed", {}), ("given", {"*": Price(read=0, write=500)})):
+            with meter_run(tmp_path / name, None, prices):
+                ask(load_model(server.spec.replace(":m@", ":gpt-6-sol@")), 1, 4000)
+    counts = genai_prices.Usage(input_tokens=prompt_tokens, output_tokens=2000)
+    listed = genai_prices.calc_price(counts, "gpt-6-sol", price_context={"service_tier": tier})
+    assert read_bill(tmp_path / "listed").usd() == pytest.approx(float(listed.total_price))
+    assert read_bill(tmp_path / "given").usd() == pytest.approx(1)
