@@ -73,6 +73,10 @@ class LimitReachedError(NoAccessError):
     """A run has spent what it may, so it sends no more requests."""
 
 
+class UnrecordedError(NoAccessError):
+    """A request's bill cannot be written, as on a full disk, so the request is not sent."""
+
+
 class EngineMissing(ModelError):
     """An inference engine that was demanded is not installed; the command line exits 3."""
 

@@ -49,7 +49,7 @@ _OPEN_THROUGH_PYTHON = frozenset(
 _SPAWNERS = (".popen_spawn_posix", ".popen_forkserver", ".popen_loky_posix")
 """The modules by which multiprocessing and joblib start a new Python, without an audit event."""
 
-_INSPECTORS = ("importlib.metadata", "importlib_metadata")
+_INSPECTORS = ("importlib.metadata", "importlib_metadata", "pz_agents.models.ledger")
 _DEVICES = ("/proc/", "/sys/", "/dev/")
 _TEMPORARY_CACHES = ("torchinductor_", "data-gym-cache/")  # the second is tiktoken's
 _SYSTEM = ("/etc/", "/usr/", "/lib/", "/run/", "/System/", "/Library/", "/private/etc/")

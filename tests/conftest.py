@@ -9,6 +9,7 @@ import itertools
 import os
 import signal
 import sys
+import uuid
 from pathlib import Path
 
 import pytest
@@ -227,6 +228,22 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the tests of ``pz_envs``, which imports neither of the other packages."""
     if item.path.is_relative_to(_REPOSITORY / "tests" / "envs"):
         item.add_marker(pytest.mark.published)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _replies_of_file(tmp_path_factory: pytest.TempPathFactory):
+    """Give a file's fixtures no paid reply of an earlier mock server that had the same port."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PZ_REPLIES", str(tmp_path_factory.getbasetemp() / f"replies-{uuid.uuid4()}"))
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _replies_of_test(_replies_of_file: None):
+    """Likewise for each test."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PZ_REPLIES", f"{os.environ['PZ_REPLIES']}/{uuid.uuid4()}")
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -1,13 +1,13 @@
 """The command ``pz-agents eval``. Importing this loads no torch."""
 
 import contextlib
+import copy
 import json
 import shlex
-import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
-from pathlib import Path
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -90,6 +90,9 @@ def evaluate(
     as_json: JsonOption = False,
     max_usd: MaxUsdOption = None,
     prices: PricesOption = None,
+    fresh: Annotated[
+        bool, typer.Option("--fresh", help="Ask API models anew, though replies were kept.")
+    ] = False,
 ) -> None:
     """Play held-out episodes of an environment or a file, and print the results.
 
@@ -98,6 +101,7 @@ def evaluate(
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.data import QUESTIONS_ENV
     from pz_agents.data.own_files import describe_split
+    from pz_agents.evaluation.account import meter_evaluation
     from pz_agents.evaluation.plan import default_env, plan_evaluation, pop_limits
     from pz_agents.evaluation.trained import load_player
     from pz_agents.models import open_model
@@ -111,6 +115,10 @@ def evaluate(
     if env is not None and data is not None:
         raise ConfigError("eval needs one of --env and --data, e.g. --env pz/Countdown-v0")
     kwargs, env_kwargs = parse_assignments(settings), parse_assignments(env_settings)
+    asked = [agent, model, env, data, seed, max_turns, kwargs, env_kwargs]
+    meter = meter_evaluation(
+        copy.deepcopy(asked), max_usd, prices or (), partial(say, err=True), fresh=fresh
+    )
     if agent == "mcts" and model != "tiny":
         say(
             "warning: mcts searches the true game and takes no language model, so --model has no "
@@ -123,8 +131,11 @@ def evaluate(
     if env is None and data is None and is_run_on_files:
         if env_kwargs or seed is not None or max_turns or concurrency:
             raise ConfigError("--env-set, --seed, --max-turns and --concurrency need --data here")
-        with _meter(max_usd, prices or ()):
-            _play_runs_rows(policy.name, agent, episodes, kwargs, as_json)
+        with meter:
+            played = _play_runs_rows(policy.name, agent, episodes, kwargs)
+        _report(played, policy.name, as_json)
+        if any(episode.status == "failed" for episode in played):
+            raise typer.Exit(1)
         return
     if episodes == "all":
         policy = replace(policy, record=policy.record.with_finite_tasks())
@@ -160,7 +171,7 @@ def evaluate(
         say(f"warning: {unfit}", err=True)
     has_limit = bool(max_turns or policy.record.in_env(row.id).max_turns)
     asks_for_batches = concurrency is not None and concurrency > 1
-    with _meter(max_usd, prices or ()), limit_concurrency(concurrency):
+    with meter, limit_concurrency(concurrency):
         room = {"slots": max(concurrency or 0, _SLOTS)} if policy.is_method else {}
         loaded = open_model(policy.name) if has_model else None
         player = load_player(policy, evaluation, loaded, **room)
@@ -217,9 +228,9 @@ def _find_policy(agent: str, model: str, kwargs: dict[str, Any], *, is_on_file: 
 
 
 def _play_runs_rows(
-    run: str, agent: str, episodes: str | None, kwargs: dict[str, Any], as_json: bool
-) -> None:
-    """Report what ``pz_agents.evaluate`` gives for a run that was trained on files."""
+    run: str, agent: str, episodes: str | None, kwargs: dict[str, Any]
+) -> list[Trajectory]:
+    """Return what ``pz_agents.evaluate`` plays for a run that was trained on files."""
     from pz_agents.evaluation import runs
     from pz_agents.sdk.loading import is_run
 
@@ -231,9 +242,7 @@ def _play_runs_rows(
             agent=None if is_run(agent) else agent,
             agent_kwargs=kwargs,
         )
-    _report(result.episodes, run, as_json)
-    if any(episode.status == "failed" for episode in result.episodes):
-        raise typer.Exit(1)
+    return list(result.episodes)
 
 
 def _describe_play(policy: Policy, evaluation: Evaluation, given: Set[str]) -> Iterator[str]:
@@ -260,24 +269,6 @@ def _describe_play(policy: Policy, evaluation: Evaluation, given: Set[str]) -> I
     unpaid = evaluation.model_copy(update={"reward_function": ""})
     if differences := compare_with_run(policy, unpaid):
         yield describe_other_play(name, differences)
-
-
-@contextlib.contextmanager
-def _meter(max_usd: float | None, prices: Sequence[str]) -> Iterator[None]:
-    """Hold the API models that are loaded in the block to ``max_usd``, and state their bill."""
-    from pz_agents.models.prices import parse_price
-    from pz_agents.training.spending import check_no_refusal, meter_run, read_bill
-
-    # After Ctrl-C, open requests may still write there.
-    with tempfile.TemporaryDirectory(prefix="pz-eval-", ignore_cleanup_errors=True) as name:
-        folder = Path(name)
-        try:
-            with meter_run(folder, max_usd, dict(map(parse_price, prices))):
-                yield
-        finally:
-            if (bill := read_bill(folder)).models or prices:
-                say(f"API total: {bill.describe()}", err=True)
-        check_no_refusal(folder)
 
 
 def _read_count(episodes: str) -> int | None:

@@ -28,7 +28,7 @@ class Billing:
 
     def find_worst(self, meter: Meter, bound: Usage) -> Amount:
         """Return the most that a request may take whose tokens stay within ``bound``."""
-        most = self.find_most(bound)
+        most = self._add_excess(bound)
         price = self._find_rates(meter, most.prompt_tokens)
         markup = self._markup
         if markup is None:
@@ -37,14 +37,17 @@ class Billing:
         usd = markup * max(price.usd(most), price.usd(written))
         return Amount(usd, most.prompt_tokens + most.sampled_tokens)
 
-    def find_most(self, bound: Usage) -> Spending:
-        """Return the most tokens that the server may bill for a request within ``bound``."""
+    def find_unanswered(self, meter: Meter, bound: Usage) -> Spending:
+        """Return what a request within ``bound`` counts if its answer never comes."""
+        return self.price_estimate(meter, self._add_excess(bound))
+
+    def _add_excess(self, bound: Usage) -> Spending:
         prompt_tokens = bound.prompt_tokens + self._excess.prompt_tokens
         sampled_tokens = bound.sampled_tokens + self._excess.sampled_tokens
         return Spending(prompt_tokens, sampled_tokens, requests=1)
 
-    def price_unanswered(self, meter: Meter, spending: Spending) -> Spending:
-        """Return the spending of a try without an answer, at the highest rates of any answer."""
+    def price_estimate(self, meter: Meter, spending: Spending) -> Spending:
+        """Return a spending that the server has not told, at the highest rates of any answer."""
         price = self._find_rates(meter, spending.prompt_tokens)
         markup = self._markup or (0.0 if price is _NOMINAL_PRICE else 1.0)
         if not markup or (markup == 1 and price == meter.price):

@@ -63,6 +63,10 @@ class Meter:
         """Return a context for one try, which is entered once its ``worst`` cost fits."""
         return contextlib.nullcontext()
 
+    def record_request(self, most: Spending) -> contextlib.AbstractContextManager[None]:
+        """Return a context in which a try is sent and billed; else it has cost ``most``."""
+        return contextlib.nullcontext()
+
     def find_last_answer(self) -> float:
         """Return when the model last answered the same payer, in any process; 0 if not known."""
         return 0.0

@@ -74,11 +74,15 @@ class _Reservation:
 
 
 class Reservations(NamedTuple):
-    """The open requests in ``folder``. Ours are billed to ``account``; all ``accounts`` count."""
+    """The open requests in ``folder``. Ours are billed to ``account``; all ``accounts`` count.
+
+    ``note_orphan`` is given the account of a killed process, whose bill has its requests now.
+    """
 
     folder: Path
     account: str
     accounts: Container[str]
+    note_orphan: Callable[[str], None] | None = None
 
     @contextlib.contextmanager
     def hold(
@@ -148,4 +152,6 @@ class Reservations(NamedTuple):
         with self._exclude_others():
             for file in self.folder.glob(f"*{_SUFFIX}"):
                 if not is_taken(file):
+                    if self.note_orphan is not None:
+                        self.note_orphan(file.name.partition("_")[0])
                     file.unlink(missing_ok=True)

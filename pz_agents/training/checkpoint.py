@@ -21,6 +21,8 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.models.files.adapter_base import BASE_MODEL
+from pz_agents.models.ledger import LEDGER_FILES
+from pz_agents.models.paid_replies import PAYER
 from pz_agents.rollout.store import check_store_format
 from pz_agents.training._run_files import check_json_format, read_json, write_json
 from pz_agents.training.progress import announce
@@ -45,6 +47,8 @@ _RUN_FILES = (
     *("config.json", "experience.db*", "*.jsonl", "bench.*", "training_metrics*", "ppo_metrics*"),
     *("memory.json", "inputs.json", "origins.json", "verdict.json", "spending.json", ".replies"),
     "ending.json",
+    *LEDGER_FILES,
+    PAYER,
     ".start",
     FINISH,
     FRESH_MODEL,

@@ -37,6 +37,7 @@ from pz_agents.interrupt import Interrupt
 from pz_agents.keys import check_keys, keys_of_command
 from pz_agents.models import fetch_model, list_commits
 from pz_agents.models.files.commits import keep_commits
+from pz_agents.models.paid_replies import ask_anew
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.runtime import LostError
 from pz_agents.runtime.deadline import start_clock
@@ -188,6 +189,7 @@ def train_with(
         if resume == "never":  # set the old run aside before the new logs are there
             with explain_full_disk(folder):
                 checkpoint.choose(folder, resume)
+                ask_anew(folder)
             resume = "auto"
         if not has_explorer:  # an explorer may be playing with it
             drop_unused_base_model(folder)

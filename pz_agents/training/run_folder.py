@@ -4,6 +4,7 @@ import json
 import os
 from pathlib import Path
 
+from pz_agents.models.paid_replies import PAYER
 from pz_agents.training import checkpoint
 from pz_envs._formats import FORMAT_KEY
 from pz_envs.errors import ConfigError
@@ -11,7 +12,7 @@ from pz_envs.files import check_output
 
 LOCK = "run.lock"
 
-_BEFORE_LOCK = frozenset(("spending.json", ".replies", checkpoint.FINISH))
+_BEFORE_LOCK = frozenset(("spending.json", ".replies", PAYER, checkpoint.FINISH))
 """What pz may write before a run begins."""
 
 

@@ -3,7 +3,8 @@
 ``spending.json`` holds what each model has billed since the run began, with the limit and the
 prices. These are no settings: a run may go on with others. Open requests must fit the limit at
 their worst, so a run exceeds it by one at most. Replies since the last checkpoint are logged
-in ``.replies/``, and a resumed run gets them again without paying.
+in ``.replies/``, and a resumed run gets them again without paying. ``models/ledger.py`` has the
+rules, which hold for ``eval`` and for cells too.
 """
 
 import contextlib
@@ -23,7 +24,15 @@ from urllib.parse import parse_qsl
 import pydantic
 
 from pz_agents.config import Settings, parse_settings
-from pz_agents.errors import LimitReachedError
+from pz_agents.errors import LimitReachedError, UnrecordedError
+from pz_agents.models.ledger import (
+    LedgerMeter,
+    add_accounts,
+    close_meters,
+    describe_exceptions,
+    read_reused,
+    read_unsettled,
+)
 from pz_agents.models.metering import (
     METER_VARIABLE,
     list_meters,
@@ -31,6 +40,7 @@ from pz_agents.models.metering import (
     read_bill_time,
     sum_spending,
 )
+from pz_agents.models.paid_replies import PaidReplies
 from pz_agents.models.prices import (
     Price,
     Spending,
@@ -40,13 +50,7 @@ from pz_agents.models.prices import (
     sum_usd,
     without_address,
 )
-from pz_agents.models.reply_log import (
-    TRANSPORT_OPTIONS,
-    LoggingMeter,
-    Replies,
-    read_replies,
-    wait_for_replies,
-)
+from pz_agents.models.reply_log import TRANSPORT_OPTIONS, Replies, read_replies
 from pz_agents.models.reservations import FindWorst, Reservations
 from pz_agents.training._run_files import read_json
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
@@ -72,6 +76,12 @@ class Bill(Settings):
 
     models: Mapping[str, Spending] = {}
     """What each model has billed, by its spec without the address."""
+
+    unsettled: int = pydantic.Field(default=0, exclude=True)
+    """How many of those requests were cut off, and count at their highest cost."""
+
+    reused: Mapping[str, Spending] = pydantic.Field(default={}, exclude=True)
+    """What others have paid for replies that the run has taken. No limit counts it."""
 
     @property
     def total(self) -> Spending:
@@ -102,11 +112,21 @@ class Bill(Settings):
         return (
             f"{'(no --price)' if usd is None else f'${usd:,.4f}'} for {total.requests:,} requests, "
             f"{total.prompt_tokens:,} prompt tokens, {total.sampled_tokens:,} sampled tokens"
-        )
+        ) + describe_exceptions(self.unsettled, sum(s.requests for s in self.reused.values()))
 
 
 def read_bill(folder: Path) -> Bill:
     """Return the bill of the run in ``folder``; raises a PzError if it is damaged."""
+    unsettled, bill = read_unsettled(folder), _read_settled(folder)
+    values = {
+        "models": add_accounts(bill.models, unsettled),
+        "unsettled": sum(spending.requests for spending in unsettled.values()),
+        "reused": read_reused(folder),
+    }
+    return bill.model_copy(update=values)
+
+
+def _read_settled(folder: Path) -> Bill:
     path = folder / SPENDING
     try:
         return parse_settings(Bill, read_json(path), str(path)) if path.is_file() else Bill()
@@ -115,7 +135,7 @@ def read_bill(folder: Path) -> Bill:
         raise
 
 
-class RunMeter(LoggingMeter):
+class RunMeter(LedgerMeter):
     """Meters the API model ``spec`` in one process of a run; ``run`` is from ``meter_run``.
 
     Raises:
@@ -123,8 +143,7 @@ class RunMeter(LoggingMeter):
     """
 
     def __init__(self, run: Mapping[str, Any], spec: str) -> None:
-        self._folder, self._model = Path(run["folder"]), without_address(spec)
-        self.run_folder = self._folder
+        self.run_folder = folder = Path(run["folder"])
         self._terms = Bill(**run["terms"])
         self.price = price_of(spec, self._terms.prices)
         if self._terms.max_usd is not None:
@@ -133,27 +152,31 @@ class RunMeter(LoggingMeter):
         options = sorted(pair for pair in parse_qsl(query) if pair[0] not in TRANSPORT_OPTIONS)
         name = hashlib.sha256(f"{address} {options}".encode()).hexdigest()[:12]
         # Each start has its own log: a model that is loaded twice must not replay its own replies.
-        log = self._folder / REPLIES / f"{name}-{run['start']}.jsonl"
+        log = folder / REPLIES / f"{name}-{run['start']}.jsonl"
         # They are read at the first request: `resume="never"` may yet set the old run aside.
-        super().__init__(log, earlier=functools.partial(_find_earlier_replies, log, name))
+        earlier = functools.partial(_find_earlier_replies, log, name)
+        super().__init__(folder, without_address(spec), log, earlier, PaidReplies(spec, folder))
 
-    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
+    def record_request(self, most: Spending) -> contextlib.AbstractContextManager[None]:
+        """Record a request. Before the first, the run's file gets the limit and the price."""
+        if not self.total.requests and self._account not in _read_settled(self._folder).models:
+            with self._refusing():
+                self._store(Spending())
+        return super().record_request(most)
+
+    def _reserve(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
         """Wait until the run's limit has room; raise ``LimitReachedError`` if it is spent."""
         if self._terms.max_usd is None or not worst().usd:
             return contextlib.nullcontext()
         return Reservations(self._folder / _OPEN, "run", {"run"}).hold(worst, self._find_left)
 
-    def add(self, spending: Spending) -> None:
-        """Count what a try has taken, in the run's file."""
-        super().add(spending)
-        self._write(spending)
-
     def find_last_answer(self) -> float:
         """Return when any process of the run was last billed, if this model has answered it."""
-        spending = read_bill(self._folder).models.get(self._model, Spending())
+        spending = _read_settled(self._folder).models.get(self._account, Spending())
         return read_bill_time(self._folder / SPENDING) if spending.requests else 0.0
 
     def _find_left(self) -> dict[str, float]:
+        self._check_running()
         limit = self._terms.max_usd or 0.0
         costs = read_bill(self._folder).list_costs(self._terms.prices)
         usd = math.fsum(spending.usd(price) or 0.0 for spending, price in costs)
@@ -163,19 +186,19 @@ class RunMeter(LoggingMeter):
         return {"usd": limit - usd}
 
     def _stop(self, reason: str) -> NoReturn:
-        self._write(Spending())  # a later call without a limit keeps this one
+        self._store(Spending())  # a later call without a limit keeps this one
         (self._folder / _REFUSAL).write_text(reason, "utf-8")
         raise LimitReachedError(reason)
 
-    def _write(self, spending: Spending) -> None:
+    def _store(self, spending: Spending) -> None:
         """Add to the file that all processes share. It is not synced: that takes too long."""
         self._folder.mkdir(parents=True, exist_ok=True)
         with self._lock, locked(self._folder / ".spending.lock"):
-            bill = read_bill(self._folder)
-            models, prices = dict(bill.models), override_prices(bill.prices, self._terms.prices)
-            if self.price and not find_given_price(self._model, prices):
-                prices[self._model] = self.price  # a list price follows from the address
-            models[self._model] = sum_spending((models.get(self._model, Spending()), spending))
+            bill = _read_settled(self._folder)
+            prices = override_prices(bill.prices, self._terms.prices)
+            if self.price and not find_given_price(self._account, prices):
+                prices[self._account] = self.price  # a list price follows from the address
+            models = add_accounts(bill.models, {self._account: spending})
             terms = self._terms.model_copy(update={"prices": prices})
             values = {**terms.model_dump(), FORMAT_KEY: FORMAT_VERSION, "models": models}
             temporary = self._folder / f".{SPENDING}"
@@ -210,27 +233,35 @@ def meter_run(
     max_usd: float | None = None,
     prices: Mapping[str, Price] = {},
     kind: type[RunMeter] = RunMeter,
+    *,
+    keeps_limit: bool = True,
 ) -> Iterator[None]:
     """Meter the API models of this process, and of the workers that it starts in the block.
 
-    A limit or a price that is not given is the one that the run had. Inside another such block for
-    the same folder, that one holds.
+    A price that is not given is the one that the run had; with ``keeps_limit``, so is the limit.
+    Inside another such block for the same folder, that one holds.
     """
     place = str(folder.absolute())
     if _inherited().get("folder") == place:
         yield
         return
     before = read_bill(folder)
-    limit = before.max_usd if max_usd is None else max_usd
+    limit = before.max_usd if max_usd is None and keeps_limit else max_usd
     given = {"max_usd": limit, "prices": override_prices(before.prices, prices)}
     terms = parse_settings(Bill, given, "train").model_dump()
     run = {"folder": place, "terms": terms, "start": time.time_ns()}
     with pass_on_meter(kind, run):
         try:
             yield
-        finally:
-            if (folder / _REFUSAL).is_file():
-                wait_for_replies(list_meters())
+        except BaseException:
+            close_meters(_list_run_meters())
+            raise
+        # A run that has ended in good order may be out of time.
+        close_meters(_list_run_meters(), waits=(folder / _REFUSAL).is_file())
+
+
+def _list_run_meters() -> list[RunMeter]:
+    return [meter for meter in list_meters() if isinstance(meter, RunMeter)]
 
 
 def _inherited() -> Mapping[str, Any]:
@@ -245,7 +276,10 @@ def has_limit() -> bool:
 
 
 def check_no_refusal(folder: Path) -> None:
-    """Raise ``LimitReachedError`` if a request was refused, even one whose error was caught."""
+    """Raise the error of a refused request, even if it was caught."""
+    for meter in _list_run_meters():
+        if meter.refusal is not None:
+            raise meter.refusal
     if (folder / _REFUSAL).is_file():
         raise LimitReachedError((folder / _REFUSAL).read_text("utf-8"))
 
@@ -257,11 +291,14 @@ def forget_refusal(folder: Path) -> None:
 
 @contextlib.contextmanager
 def explain_limit(folder: Path) -> Iterator[None]:
-    """Turn an error that follows a refused request into ``LimitReachedError``."""
+    """Turn an error that follows a refused request into the refusal; settle after a signal."""
     try:
         yield
+    except KeyboardInterrupt:
+        close_meters(_list_run_meters())
+        raise
     except Exception as error:  # users' code may have wrapped the refusal in any error
-        if not isinstance(error, LimitReachedError):
+        if not isinstance(error, LimitReachedError | UnrecordedError):
             check_no_refusal(folder)
         raise
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from pz_agents.models.ledger import describe_exceptions, read_reused, read_unsettled
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import find_unused, price_of, sum_usd, without_address
 from pz_agents.rollout.overlap import SLOW_AGENT
@@ -39,10 +40,16 @@ def list_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
 
 def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterator[str]:
     """Yield a line on what API models have billed for ``jobs``, in this and in earlier runs."""
-    billed = []
+    billed, folders = [], []
     for job in {job.id: job for job in jobs if job.spec.trains or api_models(job.spec)}.values():
-        billed += list_bills(store.cell_folder(runs, job.id), job.spec, matrix.prices)
+        folder = store.cell_folder(runs, job.id)
+        billed += list_bills(folder, job.spec, matrix.prices)
+        folders += [folder, folder / store.TRAIN]
     if billed:
+        unsettled, reused = (
+            sum(spending.requests for folder in folders for spending in read(folder).values())
+            for read in (read_unsettled, read_reused)
+        )
         total = sum_spending(spending for spending, _ in billed)
         usd = sum_usd(billed)
         cost = "(no --price)" if usd is None else f"${usd:,.4f}"
@@ -50,7 +57,7 @@ def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterat
         yield (
             f"API total: {cost} for {total.requests:,} requests, {total.prompt_tokens:,} prompt "
             f"tokens ({total.cached_tokens:,} cached{writes}), {total.sampled_tokens:,} sampled "
-            f"tokens ({total.reasoning_tokens:,} reasoning)"
+            f"tokens ({total.reasoning_tokens:,} reasoning){describe_exceptions(unsettled, reused)}"
         )
 
 

@@ -28,6 +28,7 @@ from pathlib import Path
 
 from pz_agents.keys import keys_of_command
 from pz_agents.learner.memory import Machine, size_text
+from pz_agents.models.paid_replies import ask_anew
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_agents.training.full_disk import describe_full_disk
 from pz_bench import store
@@ -421,6 +422,8 @@ class _Pool:
             job.outdated = ()
         store.create_cell(self.runs, job.spec, job.parts)
         create_record(folder, job.outline)
+        if job.fresh and (job.spec.trains or api_models(job.spec)):
+            ask_anew(folder)
         job.fresh, job.stale = False, False
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)

@@ -134,8 +134,8 @@ class Allowance:
         self, cell_id: str, worst: FindWorst, find_left: Callable[[], Mapping[str, float]]
     ) -> contextlib.AbstractContextManager[None]:
         """Return a context in which a cell's request is open, beside those of the other cells."""
-        open_requests = Reservations(self.runs / SHARED / "requests", cell_id, self.bills)
-        return open_requests.hold(worst, find_left)
+        folder = self.runs / SHARED / "requests"
+        return Reservations(folder, cell_id, self.bills, self.ledger.add).hold(worst, find_left)
 
     def _follow_ledger(self) -> None:
         for cell_id in self.ledger.read_changed() & self.bills.keys():

@@ -15,50 +15,55 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_agents.errors import LimitReachedError, ModelError
-from pz_agents.models.metering import Meter, list_api_models, read_bill_time
+from pz_agents.errors import LimitReachedError, UnrecordedError
+from pz_agents.models.ledger import LedgerMeter, close_meters
+from pz_agents.models.metering import Meter, list_api_models, read_bill_time, sum_spending
+from pz_agents.models.paid_replies import PaidReplies
 from pz_agents.models.prices import Spending, price_of
-from pz_agents.models.reply_log import LoggingMeter, wait_for_replies
+from pz_agents.models.reply_log import read_replies
 from pz_agents.models.reservations import FindWorst
 from pz_agents.models.transport import drop_transport
-from pz_agents.training.spending import RunMeter, check_priced, meter_run
+from pz_agents.training.full_disk import FullDiskError
+from pz_agents.training.spending import SPENDING, RunMeter, check_priced, meter_run, read_bill
 from pz_bench.cell import CellSpec
 from pz_bench.cell.contents import texts_in
 from pz_bench.runner.allowance import api_models, other_api_models, read_allowance, revoke_allowance
 from pz_bench.store import TRAIN, read_cell
 from pz_bench.store.progress import mark_rate_limit
 from pz_bench.store.sharing import Ledger
-from pz_bench.store.spending import SPENDING_FILES, read_spending, write_spending
-from pz_envs.errors import DataError
+from pz_bench.store.spending import SPENDING_FILES, read_settled, write_spending
+from pz_envs.errors import PzError
 
 REPLIES = "replies.jsonl"
 
 _STOP_SECONDS = 60.0
 
 
-class CellMeter(LoggingMeter):
+class CellMeter(LedgerMeter):
     """Stores the spending and the replies of the cell in ``folder``, and keeps its allowance.
 
-    ``other_model`` is the spec of the metered model, unless that is the cell's own.
+    ``spec`` is the metered model, which ``is_other`` unless it is the cell's own.
     """
 
-    def __init__(self, folder: Path, other_model: str = "") -> None:
-        prefix = other_model and _find_first_spec(folder, other_model)
-        super().__init__(folder / REPLIES, read_spending(folder, other_model), prefix)
-        self.is_stopped = False
-        self._folder, self._other_model = folder, other_model
+    def __init__(self, folder: Path, spec: str, *, is_other: bool = False) -> None:
+        account = drop_transport(spec) if is_other else ""
+        replies, paid = read_replies([folder / REPLIES]), PaidReplies(spec, folder)
+        prefix = account and _find_first_spec(folder, account)
+        super().__init__(folder, account, folder / REPLIES, lambda: replies, paid, prefix)
+        self._spec, self._settled = spec, read_settled(folder, account) or Spending()
         self._ledger, self._allowance = Ledger(folder.parent), read_allowance(folder)
-        if self._allowance is not None:
-            model = other_model or read_cell(folder).spec.model
-            self.price = price_of(model, self._allowance.prices)
+        self.price = price_of(spec, {} if self._allowance is None else self._allowance.prices)
 
-    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
-        """Wait until the allowance has room. Once a limit is passed, the runner stops the cell.
+    def find_last_answer(self) -> float:
+        """Return when the model last answered any cell of the store."""
+        return _find_last_answer(self._folder, self._spec)
 
-        Raises:
-            ModelError: the cell is stopped.
-        """
-        self._check_running()
+    def note_rate_limit(self, seconds: float) -> None:
+        """Show in the cell's progress that a request waits."""
+        mark_rate_limit(self._folder, seconds)
+
+    def _reserve(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
+        """Wait until the allowance has room. Once a limit is passed, the runner stops the cell."""
         if self._allowance is None or not self._allowance.left:
             return contextlib.nullcontext()
         return self._allowance.reserve(self._folder.name, worst, self._find_left)
@@ -69,29 +74,13 @@ class CellMeter(LoggingMeter):
         with self._lock:
             return self._allowance.find_left()
 
-    def _check_running(self) -> None:
-        if self.is_stopped:
-            raise ModelError("the cell is stopped, so it sends no more requests")
+    def _store(self, spending: Spending) -> None:
+        settled = sum_spending((self._settled, spending))
+        write_spending(self._folder, settled, self._account)
+        self._settled = settled
 
-    def add(self, spending: Spending) -> None:
-        """Count what a try has taken, in the cell's file and in the ledger."""
-        with self._lock:
-            super().add(spending)
-            write_spending(self._folder, self.total, self._other_model)
-            self._ledger.add(self._folder.name)
-
-    def find_last_answer(self) -> float:
-        """Return when the model last answered any cell of the store."""
-        return _find_last_answer(self._folder, self._other_model)
-
-    def note_rate_limit(self, seconds: float) -> None:
-        """Show in the cell's progress that a request waits."""
-        mark_rate_limit(self._folder, seconds)
-
-    def close(self) -> None:
-        """Refuse further requests, and wait for the open ones."""
-        self.is_stopped = True
-        wait_for_replies([self])
+    def _announce(self) -> None:
+        self._ledger.add(self._folder.name)
 
 
 class TrainingMeter(RunMeter):
@@ -100,20 +89,10 @@ class TrainingMeter(RunMeter):
     def __init__(self, run: Mapping[str, Any], spec: str) -> None:
         super().__init__(run, spec)
         self._cell, self._spec = self._folder.parent, spec
+        self._paid = PaidReplies(spec, self._cell, TRAIN)  # `--fresh` marks the cell
         self._ledger, self._allowance = Ledger(self._cell.parent), read_allowance(self._cell)
         if self._allowance is not None and "usd" in self._allowance.limits:
             check_priced(spec, self._terms.prices)
-
-    def admit(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
-        """Wait until the allowance has room; raise ``LimitReachedError`` if it is spent."""
-        if self._allowance is None or not self._allowance.left:
-            return contextlib.nullcontext()
-        return self._allowance.reserve(self._cell.name, worst, self._find_left)
-
-    def add(self, spending: Spending) -> None:
-        """Count what a try has taken, in the run's file and in the ledger."""
-        super().add(spending)
-        self._ledger.add(self._cell.name)
 
     def find_last_answer(self) -> float:
         """Return when the model last answered this training, or a cell of the store."""
@@ -123,13 +102,23 @@ class TrainingMeter(RunMeter):
         """Show in the cell's progress that a request waits."""
         mark_rate_limit(self._cell, seconds)
 
+    def _reserve(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
+        """Wait until the allowance has room; raise ``LimitReachedError`` if it is spent."""
+        if self._allowance is None or not self._allowance.left:
+            return contextlib.nullcontext()
+        return self._allowance.reserve(self._cell.name, worst, self._find_left)
+
     def _find_left(self) -> dict[str, float]:
         assert self._allowance is not None
+        self._check_running()
         with self._lock:
             left = self._allowance.find_left()
             if reason := self._allowance.find_stop():
                 self._stop(reason)
         return left
+
+    def _announce(self) -> None:
+        self._ledger.add(self._cell.name)
 
 
 def _find_first_spec(folder: Path, model: str) -> str:
@@ -139,17 +128,18 @@ def _find_first_spec(folder: Path, model: str) -> str:
     return next((spec for spec in specs if drop_transport(spec) == model), model)
 
 
-def _find_last_answer(folder: Path, other_model: str) -> float:
-    """Return when a cell was last billed that has this model of the cell in ``folder``."""
+def _find_last_answer(folder: Path, model: str) -> float:
+    """Return when a cell with ``model`` was last billed, in the store of the cell in ``folder``."""
     latest = 0.0
     for cell_id in Ledger(folder.parent).read_latest():
         sibling = folder.parent / cell_id
-        with contextlib.suppress(DataError):  # `--fresh` may have deleted it
-            bills = (*sibling.glob(SPENDING_FILES), *(sibling / TRAIN).glob(SPENDING_FILES))
-            if (billed := max(map(read_bill_time, bills), default=0.0)) > latest:
-                model = drop_transport(other_model or read_cell(folder).spec.model)
-                if model in drop_transport(api_models(read_cell(sibling).spec)):
-                    latest = billed
+        billed = max(map(read_bill_time, sibling.glob(SPENDING_FILES)), default=0.0)
+        with contextlib.suppress(PzError):  # `--fresh` may have deleted it
+            if (training := read_bill(sibling / TRAIN)).total.requests > training.unsettled:
+                billed = max(billed, read_bill_time(sibling / TRAIN / SPENDING))
+            models = api_models(read_cell(sibling).spec) if billed > latest else []
+            if drop_transport(model) in drop_transport(models):
+                latest = billed
     return latest
 
 
@@ -164,6 +154,8 @@ def meter_training(folder: Path) -> Iterator[None]:
     except LimitReachedError:
         time.sleep(_STOP_SECONDS)  # the runner stops the cell, which then stays pending
         raise KeyboardInterrupt from None
+    except UnrecordedError as error:
+        raise FullDiskError(str(error)) from error
 
 
 @contextlib.contextmanager
@@ -174,7 +166,10 @@ def meter_cell(folder: Path, spec: CellSpec, model: Any) -> Iterator[None]:
     names = {other: name for other, name in names.items() if name in others}
     if spec.model and hasattr(model, "meter"):
         names[model] = ""
-    by_name = {name: CellMeter(folder, name) for name in set(names.values())}
+    by_name = {
+        name: CellMeter(folder, name or str(spec.model), is_other=bool(name))
+        for name in set(names.values())
+    }
     for metered, name in names.items():
         if type(metered.meter) is Meter and metered.meter.total.requests:
             by_name[name].add(metered.meter.total)  # a prior greets its server while it is loaded
@@ -196,8 +191,10 @@ def meter_cell(folder: Path, spec: CellSpec, model: Any) -> Iterator[None]:
         if threading.current_thread() is threading.main_thread():
             for number in (signal.SIGINT, signal.SIGTERM):
                 stack.callback(signal.signal, number, signal.signal(number, stop))
-        for meter in meters:
-            stack.callback(meter.close)
+        stack.callback(close_meters, meters)
         stack.callback(revoke_allowance, folder)
-        yield
+        try:
+            yield
+        except UnrecordedError as error:  # the cell stays pending
+            raise FullDiskError(str(error)) from error
     (folder / REPLIES).unlink(missing_ok=True)

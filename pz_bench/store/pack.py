@@ -22,6 +22,7 @@ from dataclasses import replace
 from pathlib import Path, PurePath
 from typing import Any
 
+from pz_agents.models.ledger import LEDGER_FILES
 from pz_agents.training.full_disk import explain_full_disk
 from pz_bench import store
 from pz_bench.store.file_record import FILES, dump_record, read_record
@@ -165,8 +166,9 @@ def _cell_files(
     if record := read_record(folder):
         values = paths.rewrite(dump_record(record) | {"outline": None})
         yield FILES, _json_bytes(values | {"outline": record.outline})
-    for path in sorted(folder.glob(SPENDING_FILES)):
-        yield path.name, path.read_bytes()
+    for pattern in (SPENDING_FILES, *LEDGER_FILES, *(f"{store.TRAIN}/{p}" for p in LEDGER_FILES)):
+        for path in sorted(folder.glob(pattern)):
+            yield path.relative_to(folder).as_posix(), path.read_bytes()
     for name in (*_CURVES, _ROLLOUTS) if transcripts != 0 else _CURVES:
         if (path := folder / store.TRAIN / name).is_file():
             yield f"{store.TRAIN}/{name}", path.read_bytes()

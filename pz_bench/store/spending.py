@@ -9,6 +9,7 @@ import hashlib
 import json
 from pathlib import Path
 
+from pz_agents.models.ledger import parse_counts, read_unsettled
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import Spending
 from pz_agents.models.transport import drop_transport
@@ -26,6 +27,13 @@ def _file_name(other_model: str) -> str:
 
 def read_spending(folder: Path, other_model: str = "") -> Spending | None:
     """Return what a cell has spent; None if it has used no API model, or the file is broken."""
+    settled = read_settled(folder, other_model)
+    unsettled = read_unsettled(folder).get(drop_transport(other_model))
+    return sum_spending((settled or Spending(), unsettled)) if unsettled else settled
+
+
+def read_settled(folder: Path, other_model: str = "") -> Spending | None:
+    """Return ``read_spending`` without the requests that a process has left unsettled."""
     model = drop_transport(other_model)
     spending = _read_counts(folder / _file_name(model))
     if spending or not model:
@@ -47,12 +55,9 @@ def _list_specs(folder: Path, model: str) -> list[str]:
 
 def _read_counts(path: Path) -> Spending | None:
     try:
-        counts = json.loads(path.read_bytes())
+        return parse_counts(json.loads(path.read_bytes()))
     except OSError, ValueError, RecursionError:
         return None
-    if not isinstance(counts, list) or not all(type(n) is int and 0 <= n < 2**63 for n in counts):
-        return None
-    return Spending(*counts[: len(Spending._fields)])
 
 
 def write_spending(folder: Path, spending: Spending, other_model: str = "") -> None:

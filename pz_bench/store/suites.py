@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pydantic
 
+from pz_agents.models.ledger import add_accounts, read_reused
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import Price, sum_usd, without_address
 from pz_agents.models.transport import drop_transport
@@ -202,9 +203,12 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
         result = read_cell(folder)
         if result.status == "done" or cell.reason is None:
             priced = {without_address(model): price for model, price in cell.other_prices if price}
-            training = read_bill(folder / TRAIN).list_costs(priced)
+            bill = read_bill(folder / TRAIN)
+            needed = {"models": add_accounts(bill.models, bill.reused)}
+            training = bill.model_copy(update=needed).list_costs(priced)
             prices = {"": cell.price} | {drop_transport(m): p for m, p in cell.other_prices}
             costs = [(spent, prices[m]) for m in prices if (spent := read_spending(folder, m))]
+            costs += [(spent, prices.get(m)) for m, spent in read_reused(folder).items()]
             costs += training
             return replace(
                 result,

@@ -230,8 +230,8 @@ def test_a_program_is_mended_trained_resumed_and_played_as_its_run(caplog):
 
 def test_a_resumed_cell_replays_the_whole_answers_of_a_program(tmp_path):
     answered = Answered({"choices": [{"message": {"reasoning_content": "Hm."}}]}, {"seed": 1})
-    CellMeter(tmp_path).relay([0, {"a": 1}], lambda: answered)
-    assert CellMeter(tmp_path).relay([0, {"a": 1}], pytest.fail) == answered
+    CellMeter(tmp_path, "openai:m").relay([0, {"a": 1}], lambda: answered)
+    assert CellMeter(tmp_path, "openai:m").relay([0, {"a": 1}], pytest.fail) == answered
 
 
 @pytest.mark.parametrize(

@@ -133,13 +133,13 @@ def test_allowance_follows_the_bills_of_its_own_matrix():
     own, sibling, unrelated = (store.create_cell(RUNS, job.spec, job.parts) for job in jobs)
     (RUNS / SHARED).mkdir(parents=True)
     dollar, prices = Spending(0, 1), {"m": Price(read=0, write=1e6)}
-    CellMeter(sibling).add(dollar)
+    CellMeter(sibling, jobs[0].spec.model).add(dollar)
     Allowance.of_jobs(RUNS, jobs[:2], {"usd": 2}, {"usd": 2}, prices).grant(own)
     allowance = read_allowance(own)
     for folder in (unrelated, sibling):
-        CellMeter(folder).add(dollar)
+        CellMeter(folder, jobs[0].spec.model).add(dollar)
     assert allowance.find_stop() is None
-    CellMeter(sibling).add(dollar)
+    CellMeter(sibling, jobs[0].spec.model).add(dollar)
     assert "limit of 2 usd" in allowance.find_stop()
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from pz_agents import train
 from pz_agents.models.metering import Answered
-from pz_agents.models.reply_log import LoggingMeter
+from pz_agents.models.reply_log import append_reply
 from pz_agents.models.transport import drop_transport
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec
@@ -116,8 +116,9 @@ def test_judges_bill_and_replies_of_format_7_are_found_under_other_options():
     assert read_spending(folder, f"{API}?timeout=5").prompt_tokens == 7
     assert read_spending(folder, f"{API}?context=99") is None
     answered = Answered({"text": "yes"}, {})
-    LoggingMeter(folder / REPLIES, prefix=judge).relay("request", lambda: answered)
-    assert CellMeter(folder, API).relay("request", pytest.fail) == answered
+    key = hashlib.sha256(f'["{judge}", "request"]'.encode()).hexdigest()
+    append_reply(folder / REPLIES, key, answered._asdict())
+    assert CellMeter(folder, API, is_other=True).relay("request", pytest.fail) == answered
 
 
 @pytest.mark.slow

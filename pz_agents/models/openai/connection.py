@@ -194,7 +194,7 @@ class Connection:
             fixed: fields whose refusal is an error.
             adaptable: fields that are renamed, bounded or left out once the server refuses them.
             meter: counts every try.
-            record: gets what was sent and read. Its ``sent_tokens`` are billed after a timeout.
+            record: gets what was sent and read.
             translate: makes the route's body of the fields.
 
         Raises:
@@ -312,6 +312,7 @@ class Connection:
         with (
             self._throttle.request() as ticket,
             meter.admit(lambda: self._billing.find_worst(meter, bound)),
+            meter.record_request(self._billing.find_unanswered(meter, bound)),
         ):
             ticket.sent = time.monotonic()
             answer, status, refusal = self._post(route, body, meter, record, tries, ticket)
@@ -332,7 +333,7 @@ class Connection:
 
     def _bill_unanswered(self, meter: Meter, record: Record, sampled: int) -> None:
         spending = Spending(record.sent_tokens, sampled, requests=1)
-        _bill(meter, record, self._billing.price_unanswered(meter, spending))
+        _bill(meter, record, self._billing.price_estimate(meter, spending))
 
     def _post(
         self,
@@ -359,7 +360,8 @@ class Connection:
         except (self._openai.APIConnectionError, TimeoutError) as error:
             ticket.is_overloaded = True
             if isinstance(error, TimeoutError) or type(error.__cause__).__name__ == "ReadTimeout":
-                self._bill_unanswered(meter, record, limit or 0)  # the server has got it
+                # The server has got it.
+                _bill(meter, record, self._billing.find_unanswered(meter, _bound_tokens(body)))
                 tries.timeouts += 1
             if tries.failures == self._retries or tries.timeouts > self._timeout_retries:
                 record.refusal = "passing"
