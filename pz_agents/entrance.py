@@ -11,8 +11,8 @@ from pz_agents.algorithms import Algorithm
 from pz_agents.commands.shared import say
 from pz_agents.commands.train_console import print_progress
 from pz_agents.commands.train_start import check_memory, choose_run
+from pz_agents.config.keys import keys_of_command
 from pz_agents.data.live_rows import list_data_files
-from pz_agents.keys import keys_of_command
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.runtime.deadline import start_clock
 from pz_agents.settings.report import describe_choices

@@ -21,7 +21,7 @@ from typing import Any, Literal
 from pz_agents.algorithms import Algorithm, name_algorithm
 from pz_agents.config import set_nested
 from pz_agents.config.files import read_settings_value
-from pz_agents.keys import check_keys, keys_of_command
+from pz_agents.config.keys import check_keys, keys_of_command
 from pz_agents.runtime._interface import NodeCheck
 from pz_agents.runtime._tune import Draw, Trial, search
 from pz_agents.sdk.object_names import name_of

@@ -17,7 +17,7 @@ import pydantic
 from rich.console import Console
 
 from pz_agents.algorithms import ALGORITHMS, Algorithm
-from pz_agents.keys import allow_keys, keys_of_command
+from pz_agents.config.keys import allow_keys, keys_of_command
 from pz_agents.models.throttle import limit_concurrency
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training.full_disk import explain_full_disk

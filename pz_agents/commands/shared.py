@@ -10,8 +10,6 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from pz_agents.keys import keys_of_command
-
 MODEL_HELP = (
     "The model, e.g. tiny, a run's folder, or 'Qwen/Qwen3-8B?enable_thinking=false' with arguments "
     "for its chat template; see `pz-agents models`."
@@ -57,7 +55,10 @@ class _Program(TyperGroup):
         """Parse the arguments, and allow the keys that they name until the command ends."""
         words = list(args)
         rest = super().parse_args(ctx, args)
-        ctx.with_resource(keys_of_command(words))
+        if "--help" not in words:
+            from pz_agents.config.keys import keys_of_command
+
+            ctx.with_resource(keys_of_command(words))
         return rest
 
 

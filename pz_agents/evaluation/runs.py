@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from pz_agents.algorithms import ALGORITHMS, imitates
+from pz_agents.config.keys import keys_of_command
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.evaluation.plan import (
     Policy,
@@ -20,7 +21,6 @@ from pz_agents.evaluation.plan import (
     read_policy,
 )
 from pz_agents.evaluation.trained import load_player
-from pz_agents.keys import keys_of_command
 from pz_agents.models import open_model
 from pz_agents.policy_records.evaluation import evaluation_of_settings
 from pz_agents.policy_records.runs import find_run_folder

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, find_trainer
+from pz_agents.config.keys import check_keys
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.evaluation.plan import (
     Policy,
@@ -11,7 +12,6 @@ from pz_agents.evaluation.plan import (
     find_run_policy,
     plan_evaluation,
 )
-from pz_agents.keys import check_keys
 from pz_agents.methods import LEARN
 from pz_agents.models import open_model
 from pz_agents.policy_records.runs import read_run_settings

@@ -27,7 +27,7 @@ from transformers import (
 from transformers.trainer_utils import TrainOutput
 
 from pz_agents.algorithms import Algorithm, name_algorithm
-from pz_agents.keys import keys_of_command
+from pz_agents.config.keys import keys_of_command
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.layout import remove_layout

@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from urllib.parse import quote, unquote_plus
 
+from pz_agents.config.keys import choose_key
 from pz_agents.errors import ModelError
-from pz_agents.keys import choose_key
 from pz_agents.models._recipes import PREFIX as _RECIPE
 from pz_agents.models._recipes import find_recipe_model as find_recipe_model
 from pz_agents.models._specs import KINDS as KINDS

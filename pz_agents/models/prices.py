@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import pydantic
 
 from pz_agents.config import Settings
-from pz_agents.keys import split_address
+from pz_agents.config.keys import split_address
 from pz_agents.models.globs import best_glob
 from pz_envs.errors import ConfigError
 

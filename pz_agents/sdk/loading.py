@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from pz_agents._interleave import await_in_owner
 from pz_agents._user_code import describe_error, is_pz_module, is_pz_object
+from pz_agents.config.keys import check_keys, keys_of_command
 from pz_agents.errors import AgentError, WrongAgentError
-from pz_agents.keys import check_keys, keys_of_command
 from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix

@@ -8,8 +8,8 @@ from typing import Any
 from pz_agents.algorithms import Algorithm, find_trainer, name_algorithm
 from pz_agents.config import convert_scalars, has_place, merge_settings, set_nested
 from pz_agents.config.files import read_settings_file
+from pz_agents.config.keys import allow_keys
 from pz_agents.config.origins import DEFAULT, USER, Origin, Source, merge_sources, replace_origins
-from pz_agents.keys import allow_keys
 from pz_agents.methods import LEARN, method_name, trainer_name
 from pz_agents.models import merge_adapter
 from pz_agents.models.files.folders import holds_model, is_adapter

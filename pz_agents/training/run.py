@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import find_trainer, pin_algorithm
+from pz_agents.config.keys import check_keys, keys_of_command
 from pz_agents.errors import (
     AgentError,
     EngineMemoryError,
@@ -34,7 +35,6 @@ from pz_agents.errors import (
     is_out_of_memory,
 )
 from pz_agents.interrupt import Interrupt
-from pz_agents.keys import check_keys, keys_of_command
 from pz_agents.models import fetch_model, list_commits
 from pz_agents.models.files.commits import keep_commits
 from pz_agents.models.paid_replies import ask_anew

@@ -8,7 +8,7 @@ from pathlib import Path
 from rich.console import Console
 
 from pz_agents.commands.waiting import show_wait
-from pz_agents.keys import check_keys, choose_key
+from pz_agents.config.keys import check_keys, choose_key
 from pz_agents.learner.memory import Machine
 from pz_agents.models import list_commits
 from pz_agents.models.files.commits import keep_commits

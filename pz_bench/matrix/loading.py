@@ -10,7 +10,7 @@ from typing import Any
 
 from pz_agents.config import merge_settings, parse_settings
 from pz_agents.config.files import SUFFIXES, read_settings_file, read_settings_value
-from pz_agents.keys import allow_keys
+from pz_agents.config.keys import allow_keys
 from pz_bench.matrix.inclusion import include_matrix, remove_matrix
 from pz_bench.matrix.paths import resolve_paths
 from pz_bench.matrix.schema import Matrix, Row

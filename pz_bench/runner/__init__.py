@@ -26,7 +26,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from pz_agents.keys import keys_of_command
+from pz_agents.config.keys import keys_of_command
 from pz_agents.learner.memory import Machine, size_text
 from pz_agents.models.paid_replies import ask_anew
 from pz_agents.runtime import LostError, Resources, Runtime

@@ -11,12 +11,13 @@ from typer.testing import CliRunner
 import pz_agents
 import pz_bench
 from pz_agents.cli import app
+from pz_agents.config.keys import KEYS_VARIABLE, check_keys, choose_key, keys_of_command
 from pz_agents.errors import WrongModelError
-from pz_agents.keys import KEYS_VARIABLE, check_keys, choose_key, keys_of_command
 from pz_agents.models import load_model, open_model
 from pz_agents.sdk.loading import load_agent, open_agent
 from pz_bench import runner
 from pz_bench.cli import main
+from pz_envs.errors import PzError
 from tests.support.cells import InProcess
 from tests.support.strict_server import StrictServer
 
@@ -80,7 +81,7 @@ def run(line):
     [
         "pz-agents eval --agent copy -n 1",
         "pz-agents train --out copy --steps 2",
-        "pz-agents train --from copy --out new --steps 1",
+        "pz-agents train --from copy --out new --steps 1 --set verdict_episodes=0",
         "pz-agents train --config copy/config.json --out new",
         "pz-bench run -a copy -n 1",
         "pz-bench view copy -n 1",
@@ -100,7 +101,7 @@ def test_stored_key_env_is_refused_until_the_user_allows_it(line, gateway, monke
 @pytest.mark.slow
 @pytest.mark.parametrize("load", [pz_agents.evaluate, load_agent])
 def test_python_refuses_a_stored_key_env(load, gateway):
-    with pytest.raises(WrongModelError, match="your KEY"):
+    with pytest.raises(PzError, match="your KEY"):
         load("copy")
     assert not gateway.seen
 

@@ -17,7 +17,7 @@ ONLY_IN = {
     "vllm": "pz_agents/models/vllm/",
 }
 LAYERS = (
-    "runtime config cpu errors interrupt keys methods types _event_loop _interleave _user_code",
+    "runtime config cpu errors interrupt methods types _event_loop _interleave _user_code",
     "sdk prompting rollout models serving protocols migrate",
     "algorithms data policy_records",
     "training settings learner cluster",

@@ -37,7 +37,7 @@ if "{program}" == "pz_bench":
 sys.exit(main())
 """
 GAME = """
-import resource
+import os, resource
 from pz_envs.textenv import Outcome, TextEnv
 
 class Game(TextEnv):
@@ -48,7 +48,7 @@ class Game(TextEnv):
         return Outcome(f"Say something about {seed}.", score=0.0)
 
     def _advance(self, command):
-        if "full" in command:  # from now on, this process cannot write a byte to any file
+        if "full" in command and os.environ["MAY_FILL_DISK"]:  # no byte fits any file from now on
             resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
         return Outcome("Thank you.", score=1.0, reward=1.0, terminated=True, success=True)
 """
@@ -100,6 +100,7 @@ def test_stops_lose_no_bill_and_no_stored_reply(seed, command, tmp_path, monkeyp
     def call(limit, stop=None):
         before, stop_at = len(vendor.bills), len(vendor.bills) + rng.randint(1, 8)
         vendor.fills_disk_at = stop_at if stop == FULL_DISK else None
+        monkeypatch.setenv("MAY_FILL_DISK", "1" * (stop == FULL_DISK))
         terms = f"--model {vendor.spec}?concurrency=6 --price m=0,10 --max-usd {limit}".split()
         child = subprocess.Popen(
             [sys.executable, "-c", START.format(program=program), *words, *terms],

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, wait
 from typing import Any
 
+from pz_agents.config.keys import find_default_variable
 from pz_agents.errors import ModelError
-from pz_agents.keys import find_default_variable
 from pz_agents.models.openai.responses import TOKEN_LIMITS
 
 _PROBE, _PROBE_TOKENS = "Say OK.", 16

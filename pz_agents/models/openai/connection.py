@@ -18,8 +18,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from pz_agents.config.keys import OPENAI_KEY
 from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
-from pz_agents.keys import OPENAI_KEY
 from pz_agents.models.billing import Billing
 from pz_agents.models.metering import Answered, Meter
 from pz_agents.models.openai.access import Access, choose_key_variable, shrink_probe, write_probe

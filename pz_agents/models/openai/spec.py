@@ -9,8 +9,8 @@ from typing import Any, Literal
 import pydantic
 
 from pz_agents.config import Settings
+from pz_agents.config.keys import split_address
 from pz_agents.errors import ModelError
-from pz_agents.keys import split_address
 from pz_agents.models._specs import parse_name
 from pz_agents.models.openai.connection import AZURE_ADVICE
 from pz_agents.models.openai.context import Estimate

@@ -117,7 +117,7 @@ def test_answer_is_billed_at_the_price_of_its_tier(tier, prompt_tokens, tmp_path
     with StrictServer(lambda body: answer) as server:
         for name, prices in (("listed", {}), ("given", {"*": Price(read=0, write=500)})):
             with meter_run(tmp_path / name, None, prices):
-                ask(load_model(server.spec.replace(":m@", ":gpt-6-sol@")), 1, 4000)
+                ask(load_model(server.spec.replace(":m@", ":gpt-6-sol@")), 1, 4000 + len(prices))
     counts = genai_prices.Usage(input_tokens=prompt_tokens, output_tokens=2000)
     listed = genai_prices.calc_price(counts, "gpt-6-sol", price_context={"service_tier": tier})
     assert read_bill(tmp_path / "listed").usd() == pytest.approx(float(listed.total_price))

@@ -171,9 +171,9 @@ def test_a_command_that_only_looks_at_a_run_leaves_its_refusal(tmp_path):
 def test_a_model_that_was_loaded_before_is_billed_to_each_run_that_asks_it(tmp_path):
     with StrictServer(usage=USAGE) as api:
         model = load_model(api.spec)
-        for run in "ab":
+        for seed, run in enumerate("ab"):
             with meter_run(tmp_path / run, 1.0, CENT):
-                ask(model, 0)
+                ask(model, seed)
         ask(model, 0)
     assert [read_bill(tmp_path / run).usd() for run in "ab"] == [0.01, 0.01]
     assert model.meter.total.prompt_tokens == 3000

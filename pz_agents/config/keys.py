@@ -4,8 +4,6 @@
 server must be listed in ``PZ_KEYS``. While a command lasts, it adds the pairs that its arguments
 name with ``?key_env=``, and its processes inherit them. A spec in a stored run, table or model
 folder adds nothing, so it is refused unless its pair is listed.
-
-This imports nothing slow, since every command calls it.
 """
 
 import contextlib
@@ -15,6 +13,8 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 from urllib.parse import parse_qsl
+
+from pz_agents.errors import WrongModelError
 
 KEYS_VARIABLE = "PZ_KEYS"
 """Has ``VARIABLE@URL`` for each allowed pair, with spaces between them."""
@@ -76,8 +76,6 @@ def check_keys(values: object) -> None:
     """
     for variable, url in filter(None, map(_read_pair, _list_texts(values))):
         if variable != find_default_variable(url) and (variable, url) not in _list_allowed():
-            from pz_agents.errors import WrongModelError
-
             allowed = " ".join([*os.environ.get(KEYS_VARIABLE, "").split(), f"{variable}@{url}"])
             raise WrongModelError(
                 f"a stored file would send your {variable} to {url}, and this command does not "
