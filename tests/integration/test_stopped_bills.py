@@ -17,7 +17,7 @@ from tests.support.strict_server import Refused, StrictServer
 
 TOKENS, USD_PER_TOKEN, LIMIT = 1000, 1e-5, 1.0
 FULL_DISK = "full disk"
-STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL, FULL_DISK)
+STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGKILL, FULL_DISK)
 COMMANDS = {
     "eval": "pz_agents eval --env ./game.py:Game -n 200 --set max_new_tokens=1000",
     "train": "pz_agents train --algorithm learn --env ./game.py:Game --out run --steps 10 "
@@ -26,16 +26,28 @@ COMMANDS = {
     "run": "pz_bench run -a zeroshot -e ./game.py:Game -n 200 "
     "--set agent_kwargs.max_new_tokens=1000",
 }
-START = """
-import sys
+FORKER = """
+import gc, json, os, sys
+import openai.resources
+import pz_agents.evaluation.account, pz_agents.evaluation.runs, pz_agents.models.openai
 from pz_agents.training.run import draws_plots
 from {program}.cli import main
 draws_plots.set(False)
 if "{program}" == "pz_bench":
     from pz_bench.commands import publishing
     publishing.publish = lambda *args, **kwargs: ([], [])
-sys.exit(main())
+else:
+    import pz_agents.entrance, pz_agents.experience.trainer
+gc.freeze()
+for line in sys.stdin:
+    if not (pid := os.fork()):
+        os.setpgid(0, 0)
+        print(os.getpid(), flush=True)
+        sys.argv[1:], os.environ["MAY_FILL_DISK"] = json.loads(line)
+        sys.exit(main())
+    print("\\nSTATUS", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), flush=True)
 """
+"""Imports a command line once, and forks for each call: imports would take most of the time."""
 GAME = """
 import os, resource
 from pz_envs.textenv import Outcome, TextEnv
@@ -100,27 +112,31 @@ def test_stops_lose_no_bill_and_no_stored_reply(seed, command, tmp_path, monkeyp
     def call(limit, stop=None):
         before, stop_at = len(vendor.bills), len(vendor.bills) + rng.randint(1, 8)
         vendor.fills_disk_at = stop_at if stop == FULL_DISK else None
-        monkeypatch.setenv("MAY_FILL_DISK", "1" * (stop == FULL_DISK))
         terms = f"--model {vendor.spec}?concurrency=6 --price m=0,10 --max-usd {limit}".split()
-        child = subprocess.Popen(
-            [sys.executable, "-c", START.format(program=program), *words, *terms],
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, process_group=0,
-        )  # fmt: skip
+        may_fill_disk = "1" * (stop == FULL_DISK)
+        print(json.dumps([words + terms, may_fill_disk]), file=forker.stdin, flush=True)
+        pid, said = int(forker.stdout.readline()), ""
         if isinstance(stop, signal.Signals):
-            while len(vendor.bills) < stop_at and child.poll() is None:
+            while len(vendor.bills) < stop_at:
+                os.kill(pid, 0)  # it must not have ended
                 time.sleep(0.002)
             time.sleep(rng.uniform(0, 0.05))
-            assert child.poll() is None, child.communicate()[0]
-            os.killpg(child.pid, stop)
-        said = child.communicate()[0]
+            os.killpg(pid, stop)
+        while not (line := next(forker.stdout)).startswith("STATUS"):
+            said += line
         assert not stored & {request for request, _ in vendor.bills[before:]}, said
         numbers = list_stored()
         stored.update(vendor.bills[number][0] for number in numbers)
         if stop in (signal.SIGINT, signal.SIGTERM):
             assert numbers >= set(range(before, len(vendor.bills))), said
-        return child.returncode, said
+        return int(line.split()[1]), said
 
-    with Vendor(random.Random(seed)) as vendor:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    start = [sys.executable, "-c", FORKER.format(program=program)]
+    with (
+        Vendor(random.Random(seed)) as vendor,
+        subprocess.Popen(start, text=True, **pipes) as forker,
+    ):
         for stop in rng.sample(STOPS, len(STOPS)):
             status, said = call(LIMIT, stop)
             assert status != 0, said
