@@ -156,12 +156,14 @@ class RunMeter(LedgerMeter):
         # They are read at the first request: `resume="never"` may yet set the old run aside.
         earlier = functools.partial(_find_earlier_replies, log, name)
         super().__init__(folder, without_address(spec), log, earlier, PaidReplies(spec, folder))
+        self._is_in_bill = False
 
     def record_request(self, most: Spending) -> contextlib.AbstractContextManager[None]:
         """Record a request. Before the first, the run's file gets the limit and the price."""
-        if not self.total.requests and self._account not in _read_settled(self._folder).models:
+        if not self._is_in_bill and self._account not in _read_settled(self._folder).models:
             with self._refusing():
                 self._store(Spending())
+        self._is_in_bill = True
         return super().record_request(most)
 
     def _reserve(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
