@@ -85,12 +85,15 @@ def main() -> None:
         # The process boundary; pz_envs.errors brings gymnasium, too slow for `--help`.
         from pz_agents.errors import EngineMissing, FailureBudgetError
         from pz_envs.errors import ConfigError, PzError
+        from pz_envs.files import explain_denial
 
-        if not isinstance(error, PzError):
-            raise
-        say("\n".join((f"error: {error}", *getattr(error, "__notes__", ()))), err=True)
-        codes = {ConfigError: 2, EngineMissing: 3, FailureBudgetError: 4}
-        sys.exit(next((code for kind, code in codes.items() if isinstance(error, kind)), 1))
+        try:
+            with explain_denial():
+                raise error
+        except PzError as known:
+            say("\n".join((f"error: {known}", *getattr(error, "__notes__", ()))), err=True)
+            codes = {ConfigError: 2, EngineMissing: 3, FailureBudgetError: 4}
+            sys.exit(next((code for kind, code in codes.items() if isinstance(known, kind)), 1))
 
 
 @app.command(
@@ -196,6 +199,7 @@ def train(
     from pz_agents.settings.report import explain_settings
     from pz_envs._file_journal import record_files
     from pz_envs.errors import ConfigError
+    from pz_envs.files import check_writable
 
     if context.args:
         options = [option for parameter in context.command.params for option in parameter.opts]
@@ -214,6 +218,7 @@ def train(
         return
     if mode not in trainer.MODES:
         raise ConfigError(f"--mode {mode} is for language models with backend=pz; leave it out")
+    check_writable(folder)
     with interruptible():
         if getattr(chosen, "datasets", ()) and mode != "train":
             from pz_agents.data.checks import describe_data

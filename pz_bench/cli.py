@@ -253,7 +253,10 @@ def add(
     from pz_bench.report.own_files import check_table_files
     from pz_bench.store.files import reuse_parsed_files
     from pz_bench.store.suites import read_suite
+    from pz_envs.files import check_writable
 
+    check_writable(runs)
+    check_writable(out or runs)
     context.with_resource(reuse_parsed_files())  # each step reads all published cells
     agent, model = adding.read_player(agent, model)
     suite = open_table(table, runs, replaces=runs == options.PUBLISHED_RUNS)
@@ -408,7 +411,7 @@ def remove(
     from pz_bench.commands.publishing import publish
     from pz_bench.commands.removing import remove_row
 
-    names, out = _find_tables(runs, suite, out)
+    names, out = _find_tables(runs, suite, out, changes_store=True)
     removed = remove_row(runs, names, row, env)
     problems, written = publish(runs, [removed.suite], out, show=not as_json)
     if as_json:
@@ -433,7 +436,7 @@ def regrade(
     from pz_bench.commands.publishing import publish
     from pz_bench.commands.regrade import regrade_suites
 
-    names, out = _find_tables(runs, suite, out)
+    names, out = _find_tables(runs, suite, out, changes_store=True)
     cells = regrade_suites(runs, names, show=not as_json)
     problems, written = publish(runs, names, out, show=False)
     if as_json:
@@ -444,10 +447,16 @@ def regrade(
     raise typer.Exit(FAILED if problems else INCOMPLETE if is_incomplete else OK)
 
 
-def _find_tables(runs: Path, suite: str | None, out: Path | None) -> tuple[Sequence[str], Path]:
-    """Return the names of the suites that a command means, and the folder of their tables."""
+def _find_tables(
+    runs: Path, suite: str | None, out: Path | None, *, changes_store: bool = False
+) -> tuple[Sequence[str], Path]:
+    """Return the names of the suites that a command means, and the folder of their tables.
+
+    A command that ``changes_store`` must be able to write both.
+    """
     from pz_bench import store
     from pz_envs.errors import ConfigError
+    from pz_envs.files import check_writable
 
     names = store.suite_names(runs) if suite is None else (suite,)
     if not names:
@@ -455,6 +464,9 @@ def _find_tables(runs: Path, suite: str | None, out: Path | None) -> tuple[Seque
     if out is None:  # where `run` wrote them
         out = runs / options.OUT
         out = out if any((out / f"{name}.json").exists() for name in names) else options.OUT
+    if changes_store:
+        check_writable(runs)
+        check_writable(out)
     return names, out
 
 
@@ -640,13 +652,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _report_error(error: Exception) -> int:
-    """Print an error of pz's, or a full disk, and return its exit code; raise any other again."""
+    """Print an error of pz's, or of the disk, and return its exit code; raise any other again."""
     from pz_agents.errors import AgentError, ModelError
     from pz_agents.training.full_disk import explain_full_disk
     from pz_envs.errors import ConfigError, PzError
+    from pz_envs.files import explain_denial
 
     try:
-        with explain_full_disk("the results"):
+        with explain_full_disk("the results"), explain_denial():
             raise error
     except PzError as known:
         say(f"pz-bench: {known}", err=True)

@@ -22,6 +22,7 @@ import typer
 
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, DataError, PzError, require
+from pz_envs.files import explain_denial
 from pz_envs.foreign import _TOKEN_VARIABLE
 from pz_envs.platforms import count_cores
 
@@ -59,7 +60,8 @@ def main() -> None:
     """Run the command line; the entry point of the ``pz-envs`` script."""
     atexit.register(gc.freeze)  # else Python looks through all modules for garbage as it ends
     try:
-        app(prog_name="pz-envs")
+        with explain_denial():
+            app(prog_name="pz-envs")
     except PzError as error:
         print(printable(f"error: {error}"), file=sys.stderr)
         sys.exit(2 if isinstance(error, ConfigError) else 1)

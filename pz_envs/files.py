@@ -1,6 +1,7 @@
 """Files that others may use too: the rule for outputs, atomic writes, locks, SQLite's shared log.
 
-pz writes only into a new or empty place, or over what it wrote itself (``check_output``).
+pz writes only into a new or empty place, or over what it wrote itself (``check_output``). A place
+that cannot be written is refused before any work (``check_writable``).
 A reader sees the old file or the new one, never half of either. A lock has one holder at a time,
 and a holder that dies, however it dies, is no obstacle.
 """
@@ -10,6 +11,7 @@ import errno
 import fcntl
 import hashlib
 import os
+import shutil
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -27,6 +29,41 @@ _LOOK_SECONDS = 0.1
 _READER_SECONDS = 2.0
 """How long a lock is waited for that is only shared, as it is during ``is_taken``."""
 _NO_LOCKS = (errno.ENOSYS, errno.ENOLCK, errno.ENOTSUP, errno.EOPNOTSUPP)
+_DENIED = (errno.EACCES, errno.EPERM, errno.EROFS)
+
+
+def spell_folder(folder: Path | str) -> str:
+    """Return a folder as a word of a command. A bare name could be an agent's or a model's."""
+    name = str(folder)
+    is_plain = os.sep in name and not name.startswith(("-", "~"))
+    return name if is_plain or not os.path.isdir(name) else os.path.join(os.curdir, name)
+
+
+def check_writable(path: Path | str) -> None:
+    """Raise ConfigError unless this process may write the file or folder, or make it."""
+    path = Path(path)
+    place = next(up for up in (path, *path.parents, Path()) if os.path.exists(up))
+    if place != path and not place.is_dir():
+        raise ConfigError(f"{path} cannot be made, since {place} is a file. Name another place")
+    folder = place.parent if place.is_file() else place  # a file is replaced by renaming
+    if folder.is_dir() and not os.access(folder, os.W_OK | os.X_OK):
+        raise ConfigError(
+            f"{path} cannot be written, since the folder {folder.absolute()} is read-only for "
+            "you. Name another place"
+        )
+
+
+@contextlib.contextmanager
+def explain_denial() -> Iterator[None]:
+    """Turn the system's refusal of a file or a folder into a ConfigError that names it."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in _DENIED or error.filename is None:
+            raise
+        raise ConfigError(
+            f"{error.filename}: {error.strerror}. Change its permissions, or name another place"
+        ) from error
 
 
 def check_output(path: Path | str, is_own: Callable[[Path], bool] | None = None) -> None:
@@ -40,9 +77,14 @@ def check_output(path: Path | str, is_own: Callable[[Path], bool] | None = None)
             about a place that is not empty. An ``OSError`` or ``ValueError`` in it means no.
 
     Raises:
-        ConfigError: the place holds something else.
+        ConfigError: the place cannot be written, or holds something else.
     """
-    path = Path(path)
+    check_writable(path)
+    check_free(Path(path), is_own)
+
+
+def check_free(path: Path, is_own: Callable[[Path], bool] | None) -> None:
+    """Do ``check_output`` for a place that may be only read."""
     if path.is_dir():
         is_free = all(entry.name in _IN_EMPTY_FOLDERS for entry in path.iterdir())
     else:  # A pipe or a device, such as /dev/stdout, holds nothing.
@@ -81,6 +123,14 @@ def write_atomic(path: Path | str, data: bytes | str) -> None:
         Path(temporary).unlink(missing_ok=True)
         raise
     fsync_folder(path.parent)
+
+
+def link_file(source: str, target: str) -> None:
+    """Give a file a second name, or copy it where the file system has no hard links."""
+    try:
+        os.link(os.path.realpath(source), target)
+    except OSError:
+        shutil.copy2(source, target)
 
 
 def fsync_folder(folder: Path) -> None:

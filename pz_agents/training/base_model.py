@@ -4,7 +4,6 @@ An adapter names its base by a path, and a run replaces its policy when it train
 files are linked into the new run's folder, or copied where the file system has no hard links.
 """
 
-import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -14,6 +13,7 @@ from pz_agents.models.files.adapter_base import BASE_MODEL
 from pz_agents.training import checkpoint
 from pz_agents.training.run_folder import is_run_folder
 from pz_envs._caching import build_once
+from pz_envs.files import link_file
 
 _LEVELS = 4
 """How far below its run a model may lie, as in ``checkpoints/step_N/language/model``."""
@@ -31,7 +31,7 @@ def keep_base_model(spec: str, run: Path) -> str:
     def link(target: Path) -> None:
         source = model_folder(starting_model(spec))
         with tempfile.TemporaryDirectory(prefix=".linking-", dir=run) as scratch:
-            shutil.copytree(source, Path(scratch, "model"), copy_function=_link_file).rename(target)
+            shutil.copytree(source, Path(scratch, "model"), copy_function=link_file).rename(target)
 
     build_once(kept, Path.is_dir, link)
     return f"{kept}{mark}{arguments}"
@@ -41,10 +41,3 @@ def drop_unused_base_model(run: Path) -> None:
     """Delete the base model of a run without a checkpoint: it may begin with another one now."""
     if not checkpoint.steps_in(run / "checkpoints"):
         shutil.rmtree(run / BASE_MODEL, ignore_errors=True)
-
-
-def _link_file(source: str, target: str) -> None:
-    try:
-        os.link(os.path.realpath(source), target)
-    except OSError:
-        shutil.copy2(source, target)

@@ -71,7 +71,7 @@ from pz_envs._audit_hook import expect_users_code
 from pz_envs._file_journal import record_files
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, InfraError, PzError
-from pz_envs.files import take_lock
+from pz_envs.files import check_writable, take_lock
 
 _logger = logging.getLogger(__name__)
 
@@ -154,6 +154,7 @@ def train_with(
 
     With ``plays_ahead``, settings that allow stale episodes get a worker even if they name none.
     """
+    check_writable(folder)
     # A script may keep files of its own beside its run, but none that a run replaces.
     if any((folder / name).exists() for name in ("config.json", "policy", "checkpoints")):
         check_run_folder(folder)

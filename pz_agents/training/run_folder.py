@@ -8,7 +8,7 @@ from pz_agents.models.paid_replies import PAYER
 from pz_agents.training import checkpoint
 from pz_envs._formats import FORMAT_KEY
 from pz_envs.errors import ConfigError
-from pz_envs.files import check_output
+from pz_envs.files import check_free
 
 LOCK = "run.lock"
 
@@ -38,7 +38,7 @@ def check_run_folder(folder: Path) -> None:
     """
     if folder.is_file():
         raise ConfigError(f"{folder} is a file. A run needs a new or empty folder")
-    check_output(folder, lambda path: is_run_folder(path) or _has_only_preparations(path))
+    check_free(folder, lambda path: is_run_folder(path) or _has_only_preparations(path))
 
 
 def _has_only_preparations(folder: Path) -> bool:

@@ -29,6 +29,7 @@ from pz_bench.commands.run_curves import Panel, describe_panel, draw_panels, lis
 from pz_bench.report.content.curves import Training, count_episodes
 from pz_envs._formats import FORMAT_KEY
 from pz_envs._terminal import printable
+from pz_envs.files import spell_folder
 
 PLOT = "compare.png"
 """The picture of the curves, in the first run's folder."""
@@ -278,7 +279,7 @@ def _explain_lack(run: Run) -> str:
 
 def _suggest_playing(compared: ComparedRuns) -> str:
     """Return the command with which both runs play the same tasks."""
-    words = [word for run in compared.runs.values() for word in ("-a", str(run.folder))]
+    words = [word for run in compared.runs.values() for word in ("-a", spell_folder(run.folder))]
     is_paid = any('"openai:' in json.dumps(run.stored.values) for run in compared.runs.values())
     cost = " (it sends requests to an API: add --max-usd and --price)" * is_paid
     return f"To play both on the same tasks{cost}: pz-bench run {shlex.join(words)} -n 50"

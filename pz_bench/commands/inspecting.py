@@ -3,6 +3,7 @@
 As in ``cli.py``, imports wait until a command runs.
 """
 
+import os
 import shlex
 from pathlib import Path
 from typing import Annotated
@@ -143,17 +144,24 @@ def view(
     """
     from pz_bench.commands import replay
     from pz_bench.commands import view as viewing
-    from pz_bench.commands.notes import command
+    from pz_bench.spelling import spell_command
     from pz_bench.view import latest_cell, page
     from pz_envs.errors import ConfigError
-    from pz_envs.files import check_output, write_atomic
+    from pz_envs.files import check_output, check_writable, write_atomic
 
-    for path in filter(None, (html, gif, None if inspect and inspect.is_dir() else inspect)):
-        check_output(path, viewing.is_view_file)
+    for path in filter(None, (html, gif, inspect)):
+        if path == inspect and path.is_dir():
+            check_writable(path)
+        else:
+            check_output(path, viewing.is_view_file)
     names = episode or [latest_cell(runs, suite)]
     folders = [replay.find_run(runs, name) for name in names]
     if (agent or overrides) and not any(folders):
         raise ConfigError(f"--agent and --set go with a run's folder, and `{names[0]}` is none")
+    page_folder = None if html or gif or inspect or as_json or training else folders[0]
+    if page_folder and not os.access(page_folder, os.W_OK):
+        warn([f"{page_folder} is read-only for you, so it gets no page. For one: --html FILE"])
+        page_folder = None
     shown = [
         replay.play(
             name,
@@ -198,9 +206,9 @@ def view(
     else:
         for part in viewing.render(shown, full=full, training=training, failed=failed):
             open_console().print(part)
-        if folders[0] and not (shown[0].is_episode or training):
-            write_atomic(folders[0] / replay.PAGE, page.to_html(groups, replay=True))
-            say(f"open in a browser: {folders[0] / replay.PAGE}")
+        if page_folder and not shown[0].is_episode:
+            write_atomic(page_folder / replay.PAGE, page.to_html(groups, replay=True))
+            say(f"open in a browser: {page_folder / replay.PAGE}")
         if not episode:
-            say(f"turn by turn: {command(runs, 'view', f'{names[0]}:0')}")
-            say(f"other cells:  {command(runs, 'status')}")
+            say(f"turn by turn: {spell_command(runs, 'view', f'{names[0]}:0')}")
+            say(f"other cells:  {spell_command(runs, 'status')}")

@@ -17,7 +17,6 @@ from rich.console import Console
 from rich.text import Text
 
 from pz_bench import report, store
-from pz_bench.commands.notes import command
 from pz_bench.commands.status import describe_phase, describe_time_left
 from pz_bench.matrix import Matrix
 from pz_bench.report.content.curves import read_training, running_curve
@@ -26,6 +25,7 @@ from pz_bench.report.prose.left_out import Lack
 from pz_bench.report.render import live
 from pz_bench.runner import Board, Job
 from pz_bench.runner.time_left import TimeLeft
+from pz_bench.spelling import spell_command
 from pz_bench.texttable import Bar
 from pz_envs._terminal import printable
 from pz_envs.files import write_atomic
@@ -101,7 +101,7 @@ class LiveWriter(contextlib.AbstractContextManager["LiveWriter"]):
         """Stop the page, unless the leaderboard or another run has replaced it."""
         with contextlib.suppress(OSError):
             if self._has_begun and self._path.read_bytes().endswith(self._signature):
-                again = command(self._runs, "report", "--suite", self._matrix.name)
+                again = spell_command(self._runs, "report", "--suite", self._matrix.name)
                 is_quick = self._table_pace.seconds < _QUICK_SECONDS and not self._is_broken
                 self._write(
                     builds=self._has_news and is_quick,
@@ -139,7 +139,7 @@ class LiveWriter(contextlib.AbstractContextManager["LiveWriter"]):
             for job in failed[:_MOST_FAILURES]
         ]
         if more := len(failed[_MOST_FAILURES:]):
-            failures.append(Lack(f"{more} more have failed: {command(self._runs, 'status')}"))
+            failures.append(Lack(f"{more} more have failed: {spell_command(self._runs, 'status')}"))
         left = describe_time_left(self._time_left(self._jobs))
         return live.LivePage(
             title=self._matrix.title or self._matrix.name,

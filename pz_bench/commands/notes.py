@@ -1,9 +1,6 @@
 """The lines that ``run`` and ``plan`` print about their cells, before and after measuring."""
 
-import os
 import shlex
-import shutil
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -12,7 +9,6 @@ from pz_agents.settings.report import list_remarks
 from pz_bench import store
 from pz_bench.cell import training_settings
 from pz_bench.cell.revisions import GRADING
-from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.expansion import (
     _absent_environments,
@@ -23,6 +19,7 @@ from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
 from pz_bench.scores import portable
+from pz_bench.spelling import spell_command
 from pz_bench.store.own_files import describe_splits
 from pz_envs._editions import OTHER_DATA, Edition, describe, find_played_edition
 from pz_envs._fetching import comes_at_first_use
@@ -179,18 +176,10 @@ def suggest_next(runs: Path, jobs: Sequence[Job]) -> str:
     done = [job for job in jobs if job.state == "done"]
     failed = [job for job in jobs if job.state == "failed"]
     if failed and store.read_totals(store.cell_folder(runs, failed[0].id)).episodes:
-        return f"{command(runs, 'view', failed[0].id)}  # the episodes of a failed cell"
+        return f"{spell_command(runs, 'view', failed[0].id)}  # the episodes of a failed cell"
     if len(done) < sum(job.state != "not_run" for job in jobs):
-        return f"{command(runs, 'status')}  # which cells are not finished"
+        return f"{spell_command(runs, 'status')}  # which cells are not finished"
     if not done:
-        return f"{command(runs, 'doctor', '--quick')}  # what is missing"
+        return f"{spell_command(runs, 'doctor', '--quick')}  # what is missing"
     job = max(done, key=lambda job: (job.spec.max_turns > 1, job.spec.trains, bool(job.spec.model)))
-    return f"{command(runs, 'view', f'{job.id}:0')}  # an episode, turn by turn"
-
-
-def command(runs: Path, *words: str) -> str:
-    """Return a command of pz-bench that works as typed, also where it is not on the PATH."""
-    program = "pz-bench"
-    if shutil.which(program) is None and Path(sys.argv[0]).name == program:
-        program = os.path.join(os.curdir, os.path.relpath(sys.argv[0]))
-    return shlex.join([program, *words, *(("--runs", str(runs)) if runs != RUNS else ())])
+    return f"{spell_command(runs, 'view', f'{job.id}:0')}  # an episode, turn by turn"

@@ -7,8 +7,8 @@ from typing import Annotated
 import typer
 
 from pz_agents.commands.shared import write_examples
+from pz_bench.spelling import RUNS as RUNS
 
-RUNS = Path("runs")
 OUT = Path("leaderboards")
 PUBLISHED_RUNS = RUNS / "published"
 GPU_PRICE = 2.5

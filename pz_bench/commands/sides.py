@@ -20,6 +20,7 @@ from pz_bench.report.content.names import (
 )
 from pz_bench.report.content.namesakes import tell_apart
 from pz_bench.runner.lookup import read_cells
+from pz_bench.spelling import spell_command
 from pz_bench.store import CellResult
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -87,7 +88,7 @@ def find_side(runs: Path, name: str, suite: str | None = None, *, by_method: boo
             store.read_cell(folders[cell_id])
         raise ConfigError(
             f"No row, player or cell `{name}`.{did_you_mean(name, [*rows, *ids])} "
-            f"Rows: {'; '.join(sorted(rows))}; cells: pz-bench status"
+            f"Rows: {'; '.join(sorted(rows))}; cells: {spell_command(runs, 'status')}"
         )
     cell = labelled(store.read_result(folders[begin[0]]))
     return Side(f"{cell.title} ({cell.id})", [cell])

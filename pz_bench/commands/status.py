@@ -28,6 +28,7 @@ from rich.style import Style
 from rich.text import Text
 
 from pz_bench import store
+from pz_bench.spelling import spell_command
 from pz_bench.store.draws import counts_tasks
 from pz_bench.store.progress import RATE_LIMITED, phase_seconds_left
 from pz_bench.texttable import Fitted
@@ -164,7 +165,7 @@ def frame(runs: Path, entries: Sequence[Entry], lines: int) -> Group:
         *(Text(printable(head), style="bold") for head in heads),
         table(cells),
         *(Text(f"[{mark}]: {_MARKS[mark]}") for mark in marks),
-        *([Text(f"and {more} more: pz-bench status --all")] if more else []),
+        *([Text(f"and {more} more: {spell_command(runs, 'status', '--all')}")] if more else []),
     )
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pz_bench.report._check import read_written
 from pz_envs.errors import ConfigError
-from pz_envs.files import check_output
+from pz_envs.files import check_output, check_writable
 
 _SUFFIXES = ("json", "md", "csv", "html", "tex")
 _LIVE_PAGE = re.compile(rb"<!-- run [0-9a-f]{32} -->\n\Z")
@@ -21,11 +21,12 @@ def check_table_files(folder: Path, suite: str, names: Iterable[str] = ()) -> No
     """Refuse a folder in which the table ``suite``, with the further files ``names``, has no room.
 
     Raises:
-        ConfigError: one of these files is there, and no table wrote it.
+        ConfigError: it cannot be written, or one of these files is there, and no table wrote it.
         NewerFormatError: a later release wrote the table.
     """
     if folder.is_file():
         raise ConfigError(f"{folder} is a file. A table needs a folder")
+    check_writable(folder)
     has_table = {"rows", "comparisons"} <= (read_written(folder / f"{suite}.json") or {}).keys()
 
     def is_own(path: Path) -> bool:

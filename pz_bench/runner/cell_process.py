@@ -58,6 +58,7 @@ from pz_bench.runner.metering import meter_cell, meter_training
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
 from pz_bench.runner.protocol_env import make_cell_env
+from pz_bench.spelling import spell_command
 from pz_bench.store.file_changes import FileChanges
 from pz_bench.store.file_record import read_record, start_recording
 from pz_bench.store.progress import clear_progress
@@ -313,7 +314,8 @@ def finish(folder: Path) -> bool:
     cell, running = store.read_cell(folder), store.is_held(folder)
     name = f"{cell.id} ({cell.spec.title})"
     if not cell.spec.trains or cell.status == "done" or store.has_trained(folder):
-        raise ConfigError(f"{name} has no training left to end. See: pz-bench status")
+        status = spell_command(folder.parent, "status")
+        raise ConfigError(f"{name} has no training left to end. See: {status}")
     if not running and not checkpoint.last_step(folder / store.TRAIN):
         raise ConfigError(f"{name} has no checkpoint yet. Start it first: pz-bench run")
     write_atomic(folder / store.TRAIN / checkpoint.FINISH, "")

@@ -24,7 +24,7 @@ from pz_bench import store
 from pz_bench.store.pack import unpack
 from pz_bench.store.sharing import Ledger, claim_cell, hold_suite, read_claim_seconds
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.files import sha256_file, write_atomic
+from pz_envs.files import check_writable, sha256_file, write_atomic
 
 _ONLY_SHOWN = (store.COMMANDS, store.PROMPT, "notes")
 
@@ -49,6 +49,7 @@ def merge(runs: Path, other: Path) -> Merged:
         DataError: a file of ``other``, or ours of that name, is broken; nothing was copied.
         Locked: a cell to be replaced is being written.
     """
+    check_writable(runs)
     if not other.is_file():
         return _merge_folder(runs, other, other)
     with tempfile.TemporaryDirectory() as scratch:

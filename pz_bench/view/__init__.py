@@ -21,6 +21,7 @@ from rich.text import Text
 
 from pz_agents.training.run_notes import read_rollouts
 from pz_bench import store
+from pz_bench.spelling import spell_command
 from pz_bench.store import CellResult, EpisodeRecord, commands_of, prompts_of
 from pz_bench.view import failures, page
 from pz_bench.view.page import Group, TurnView, read_reply
@@ -50,7 +51,8 @@ def find(runs: Path, name: str) -> CellResult:
     if len(begin) != 1:
         count = f"{len(begin)} cells begin" if begin else f"no cell of {runs} begins"
         hint = "" if begin else did_you_mean(name, folders)
-        raise ConfigError(f"{count} with `{name}`.{hint} The cells there are: pz-bench status")
+        status = spell_command(runs, "status")
+        raise ConfigError(f"{count} with `{name}`.{hint} The cells there are: {status}")
     return store.read_result(begin[0])
 
 

@@ -208,7 +208,7 @@ def test_a_long_status_counts_all_cells_and_shows_the_urgent_ones(runs, make_cel
     assert "small: 10 cells: 10 done" in text
     assert text.splitlines()[2].startswith(failed.name)
     assert sum(name in text for name in ids) == 20
-    assert "and 11 more: pz-bench status --all" in text
+    assert "and 11 more: pz-bench status --all --runs" in text
     assert main(["status", "--all", "--runs", str(runs)]) == 0
     text = capsys.readouterr().out
     assert all(name in text for name in ids)

@@ -1,8 +1,11 @@
 """No command changes a user's file, wherever its output is pointed."""
 
 import contextlib
+import errno
+import os
 import shlex
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -114,6 +117,58 @@ def test_output_changes_no_file_of_the_user(project, tmp_path, monkeypatch, comm
         result = invoke(f"{command} {arguments.format(place)}")
         assert {name: Path(name).read_bytes() for name in names} == before
         assert result.exception is None or isinstance(result.exception, PzError), result.output
+
+
+@pytest.fixture
+def read_only(project, tmp_path, monkeypatch):
+    """Work in a copy of the project, in whose folder `theirs` not even root may write."""
+    monkeypatch.chdir(shutil.copytree(project[0], tmp_path / "project"))
+    shutil.copytree("runs", "theirs")
+    theirs, access = Path("theirs").absolute(), os.access
+
+    def deny(path, mode, **options):
+        is_denied = mode & os.W_OK and Path(path).absolute().is_relative_to(theirs)
+        return not is_denied and access(path, mode, **options)
+
+    monkeypatch.setattr(os, "access", deny)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(
+            f"{command} {arguments.format('theirs/new.tar.xz')}"
+            for command, (arguments, _) in COMMANDS.items()
+            if " init " not in command  # these begin by making their folder
+        ),
+        "pz-bench run -a expert -e pz/Countdown-v0 --runs theirs",
+        "pz-bench add expert --table qa.tar.xz --runs theirs",
+        "pz-bench remove random --runs theirs",
+        "pz-bench regrade --runs theirs",
+        "pz-bench merge runs --runs theirs",
+    ],
+)
+def test_read_only_folder_is_refused_before_any_work(read_only, line):
+    def list_files():
+        return {path for path in Path().rglob("*") if "__pycache__" not in path.parts}
+
+    before, error = list_files(), invoke(line).exception
+    assert isinstance(error, ConfigError)
+    assert "theirs is read-only for you" in str(error)
+    assert list_files() == before
+
+
+@pytest.mark.parametrize("cli", [envs, agents, bench])
+def test_denied_write_ends_in_one_sentence(cli, monkeypatch, capsys):
+    def deny(**unused):
+        raise OSError(errno.EROFS, "Read-only file system", "cache/models")
+
+    monkeypatch.setattr(cli, "app", deny)
+    with pytest.raises(SystemExit) as end:
+        sys.exit(cli.main([]) if cli is bench else cli.main())
+    assert end.value.code == 2
+    assert "cache/models: Read-only file system. Change its" in capsys.readouterr().err
 
 
 @pytest.mark.slow
