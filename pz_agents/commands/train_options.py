@@ -76,6 +76,7 @@ def choose_settings(
         ConfigError: a setting does not exist or has a wrong value.
     """
     from pz_agents.settings import resolve
+    from pz_agents.settings.games import limit_probes
     from pz_agents.settings.sources import change_settings, read_settings
     from pz_agents.training import checkpoint
     from pz_agents.training.ending import read_ending
@@ -88,7 +89,8 @@ def choose_settings(
         return keep_stored_values(changed, out, resume), out
     given = _read_options(options)
     named = given.pop("out", None)
-    settings = resolve(given, str(options["config"] or "train"), from_run=from_run)
+    with limit_probes(given.get("minutes")):
+        settings = resolve(given, str(options["config"] or "train"), from_run=from_run)
     folder = out or Path(str(named or _default_folder(settings, given)))
     saved = None
     with contextlib.suppress(PzError):  # a damaged run is reported when it is resumed

@@ -2,13 +2,17 @@
 
 A probe plays a few training tasks with fixed seeds, by the expert where there is one and by random
 commands. No model is loaded. A game that is slow to load has its lists in ``tables/games.toml``.
+In a slow game, a run with `minutes` probes less (``limit_probes``).
 """
 
+import contextvars
 import functools
 import json
+import math
 import os
+import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import TRAINERS, learns_from_rewards
@@ -38,6 +42,21 @@ _LISTED_TURNS = 3
 
 _SHAPED_TURNS = 4
 _FEWEST_TURNS, _USUAL_TURNS = 10, 30
+
+_BUDGET_SHARE, _LEAST_SECONDS = 0.1, 3.0
+"""How long probes may take: this share of `minutes`, and enough for any quick game."""
+
+_probing_end = contextvars.ContextVar("probing_end", default=math.inf)
+
+
+def limit_probes(minutes: object) -> AbstractContextManager[object]:
+    """Let the block's probes play only the least that they need, once they have had their time."""
+    seconds = 60 * minutes if isinstance(minutes, int | float) and minutes else math.inf
+    return _probing_end.set(time.monotonic() + max(_BUDGET_SHARE * seconds, _LEAST_SECONDS))
+
+
+def _is_late() -> bool:
+    return time.monotonic() >= _probing_end.get()
 
 
 class Probe(NamedTuple):
@@ -125,14 +144,17 @@ class Game(NamedTuple):
         file = row.id.rpartition(":")[0]
         edited = os.stat(file).st_mtime_ns if os.path.isfile(file) else 0
         kwargs = json.dumps(dict(self.kwargs), sort_keys=True, default=str)
+        version = edited, _probing_end.get()  # what a limit has cut holds for no other run
         try:
-            return None if catalog.missing(row) else _look_once(play, row.id, kwargs, edited, *args)
+            if catalog.missing(row):
+                return None
+            return _look_once(play, row.id, kwargs, version, *args)
         except DataError, OSError:  # the run's own check says which file is missing
             return None
 
 
 @functools.lru_cache(maxsize=256)
-def _look_once(play: Callable[..., Any], env: str, kwargs: str, edited: int, *args: int) -> Any:
+def _look_once(play: Callable[..., Any], env: str, kwargs: str, version: object, *args: int) -> Any:
     return play(Game(env, json.loads(kwargs)), *args)
 
 
@@ -147,6 +169,8 @@ def _meets_unlisted_turn(game: Game) -> bool:
                     if known_commands(move.info) is None:
                         return True
                     turns_left -= move.command is not None
+                    if _is_late():
+                        return False
     return False
 
 
@@ -161,7 +185,7 @@ def _probe_traits(game: Game, turns: int) -> Traits:
             opening = (first.info["task_id"], first.info["instruction"], first.observation)
             played = [move for move in moves if move.command is not None]
             transcripts.add((*opening, *((move.result, move.reward) for move in played)))
-            if len(transcripts) > 1:
+            if len(transcripts) > 1 or (_is_late() and seed != _SEEDS[0]):
                 break
     shaped = (m.reward not in (0, m.next_info["score"] - m.info["score"]) for m in played)
     return Traits(
@@ -197,10 +221,14 @@ def _play(env: TextEnv, max_turns: int, *, by_expert: bool) -> Iterator[list[Mov
     for number, seed in enumerate(_SEEDS):
         by_chance = make_random_script(env, generator(0, "probe", number))
         script = (lambda info: env.teacher_action()) if by_expert else by_chance
-        episode = list(play_script(env, script, seed, max_turns, for_expert=by_expert))
+        episode = []
+        for move in play_script(env, script, seed, max_turns, for_expert=by_expert):
+            episode.append(move)
+            if _is_late() and not by_expert:  # the expert's whole episode decides the turn limit
+                break
         yield episode
         turns += len(episode)
-        if turns >= _TURNS:
+        if turns >= _TURNS or _is_late():
             return
 
 

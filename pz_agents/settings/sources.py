@@ -32,12 +32,17 @@ def read_config(path: Path) -> dict[str, Any]:
     values = read_settings_file(path)
     check_format(values.get(FORMAT_KEY), path)
     if values.keys() >= IN_EVERY_STORED_RUN and path.suffix == ".json":
-        return {**upgrade_config(values, path.parent), "preset": NONE}
+        return _drop_zero_minutes({**upgrade_config(values, path.parent), "preset": NONE})
     values.pop(FORMAT_KEY, None)
     allow_keys(values)  # the user's own file, unlike a run's
     if isinstance(values.get("buffer"), dict):
         raise ConfigError(f"{path} is a file of Trinity's. {Translation(values).explain()}")
     return values
+
+
+def _drop_zero_minutes(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a run's stored settings without `minutes=0`, which holds only for its own command."""
+    return {name: value for name, value in stored.items() if (name, value) != ("minutes", 0)}
 
 
 def name_objects(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -79,7 +84,8 @@ def read_settings(folder: Path) -> Any:
     if not path.is_file():
         return None
     values, origins = read_stored_run(path, folder)
-    settings = parse_sources(find_trainer(values).Settings, [Source(USER, values)], str(path))
+    sources = [Source(USER, _drop_zero_minutes(values))]
+    settings = parse_sources(find_trainer(values).Settings, sources, str(path))
     stored = {key: origin._replace(is_stored=True) for key, origin in origins.items()}
     return settings._with_origins({(): DEFAULT._replace(is_stored=True), **stored})
 

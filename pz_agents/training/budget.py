@@ -16,7 +16,7 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.types import Trajectory
 
 GRACE_SECONDS = 10.0
-"""How long after the budget's end a verdict may still play."""
+"""How long a verdict may play in any case, even beyond the budget's end."""
 
 FIRST_EPISODES = 4
 """Each player of a verdict begins with so many episodes, which show its pace."""
@@ -44,7 +44,8 @@ class Budget:
         self.minutes = max(minutes or 0.0, used / 60)
         self.end = began + self._seconds - used if minutes else math.inf
         self._reserved = self._step_seconds = self._learn_seconds = 0.0
-        if minutes:  # until a step has shown the pace
+        # Until a step has shown the pace. A run's first step goes before its verdict.
+        if minutes and done:
             self._reserved = _MOST_RESERVED * self._seconds
 
     @property

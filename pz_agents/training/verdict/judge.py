@@ -7,11 +7,13 @@ trained, and no line of ``metrics.jsonl``, depends on these episodes.
 If they cannot be played, the run goes on and ``verdict.json`` says why.
 
 In a run with `minutes`, the players share the time that is left, and play fewer episodes if they
-must. The result always plays its first few. The others then play no more than it did.
+must. The result's first few may take all of it. The others then play no more than it did. If not
+even those end in time, the verdict stays due.
 """
 
 import contextlib
 import math
+import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import replace
@@ -63,6 +65,8 @@ _PLAYERS = 3
 _START = "evaluating the start"
 _EARLY_SHARE, _RESULT_SHARE, _CONTROL_SHARE, _START_SHARE = 0.1, 0.35, 0.2, 0.7
 """Of the time that is left: what the start gets before the training, and each player after it."""
+_FIRST_EARLY_SHARE = 0.25
+"""The most that the start's first episodes take from the training."""
 
 _Figures = dict[str, dict[str, list[float]]]
 
@@ -113,8 +117,12 @@ def _is_complete(stored: dict[str, Any], settings: Any, step: int, episodes: int
 
 def explain_no_verdict(settings: Any, folder: Path) -> str:
     """Return why a finished run has no verdict; empty if none was wanted."""
-    if error := _read_stored(folder).get("error"):
+    stored = _read_stored(folder)
+    if error := stored.get("error"):
         return f"No verdict: {error}"
+    if stored.get("is_out_of_time"):
+        command = shlex.join(["pz-agents", "train", "--out", str(folder), "--minutes", "0"])
+        return f"No verdict: `minutes` left no time for it. To play it without a limit: {command}"
     if settings.verdict_episodes == 0:
         return ""
     return "No verdict. To get one: --set verdict_episodes=100"
@@ -189,9 +197,10 @@ class Judge:
             return
         stored.pop("error", None)
         stored.pop("expert", None)
+        stored.pop("is_out_of_time", None)
         if stored.pop("played", None):
             stored.pop("random", None)
-        self._end = max(self._end, time.monotonic()) + GRACE_SECONDS
+        self._end = max(self._end, time.monotonic() + GRACE_SECONDS)
         stored |= {"after": {}, "step": None}  # so that an interrupted verdict is still due
         with self._keep_error():
             evaluations = self._trainer.list_evaluations(self._settings)
@@ -201,6 +210,9 @@ class Judge:
             if stored.get("episodes") != self._count or has_changed:
                 stored.pop("random", None)
             after = self._play_result()
+            if after is None:
+                self._write(is_out_of_time=True)
+                return
             if "random" not in stored:
                 self._play_random()
             self._play_model_alone(self._trainer, "model_after", _CONTROL_SHARE)
@@ -267,7 +279,7 @@ class Judge:
     ) -> list[Trajectory]:
         """Let a player ``play`` in the phase ``name``, for a ``share`` of the time that is left.
 
-        Its first episodes may take ``first_seconds`` in any case.
+        Its first episodes may take ``first_seconds``, if so much time is left.
         """
         done = 0
 
@@ -279,20 +291,23 @@ class Judge:
 
         now = time.monotonic()
         until = now + share * (self._end - now)
-        first_until = max(until, now + first_seconds)
+        first_until = max(until, min(now + first_seconds, self._end))
         with self._progress.phase(name, 0, self._playing, watch):
             played = play_in_time(play_batch, self._playing, until=until, first_until=first_until)
         check_no_refusal(self._folder)
         self._last_count = done
         return played
 
-    def _play_result(self) -> _Measured:
-        """Measure the trained player, and let no other play more episodes than it did."""
+    def _play_result(self) -> _Measured | None:
+        """Measure the trained player, and let no other play more episodes than it did.
+
+        None: its first episodes did not end in time.
+        """
         play = self._trainer.play_held_out
         played = self._play("evaluating the result", play, _RESULT_SHARE, first_seconds=math.inf)
         self._playing = self._last_count
         self._is_cut = self._playing < self._count
-        return self._measure(self._trainer, played)
+        return self._measure(self._trainer, played) if self._playing else None
 
     def _measure(self, trainer: Trainer, played: Sequence[Trajectory]) -> _Measured:
         """Measure a trainer's policy in the episodes ``played``, or without any by its losses."""
@@ -326,7 +341,10 @@ class Judge:
             _check_some_whole(played)  # so that failures show within seconds
             return played + trainer.play_held_out(numbers[FIRST_EPISODES:])
 
-        played = self._play(_START, play, share, first_seconds=GRACE_SECONDS, watch=watch)
+        first_seconds = GRACE_SECONDS
+        if trainer is self._trainer:  # the training is still to come
+            first_seconds = min(first_seconds, _FIRST_EARLY_SHARE * (self._end - time.monotonic()))
+        played = self._play(_START, play, share, first_seconds=first_seconds, watch=watch)
         if not self._last_count:
             return
         before = self._measure(trainer, played)
@@ -337,6 +355,8 @@ class Judge:
     def _play_start_last(self) -> None:
         """Measure the start after the training, if it can be built again or was kept."""
         kind = type(self._trainer)
+        if time.monotonic() >= self._end:
+            return
         if "rebuilds_start" in self._stored:
             self._trainer.close()  # a game may have room for only one trainer's environments
             self._has_closed_trainer = True

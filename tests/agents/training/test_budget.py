@@ -12,13 +12,15 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 import pz_agents
 from pz_agents.runtime.deadline import check_deadline
+from pz_agents.settings.sources import read_config, read_settings
 from pz_agents.training import checkpoint
-from pz_agents.training.budget import Budget, play_in_time
+from pz_agents.training.budget import GRACE_SECONDS, Budget, play_in_time
 from pz_agents.training.ending import Ending, advise_training_on, read_ending, write_ending
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.verdict import count_verdict_episodes, judge
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
+from tests.support.clock import freeze_clock
 
 pytestmark = [pytest.mark.usefixtures("no_plots"), pytest.mark.timeout(120)]
 
@@ -113,7 +115,7 @@ def test_slow_step_is_dropped_and_slow_verdict_is_cut(tmp_path, method, monkeypa
         monkeypatch.setattr(Corridor, "seconds", 0.1)
 
     train(settings_for(method, steps=1), tmp_path / "warm")  # imports take no part of the budget
-    monkeypatch.setattr(judge, "GRACE_SECONDS", 1.0)
+    monkeypatch.setattr(judge, "GRACE_SECONDS", 3.0)
     settings = settings_for(method, minutes=0.05, steps=1000, verdict_episodes=5000)
     began = time.monotonic()
     verdict = train(settings, tmp_path / "run", on_progress=slow_down).verdict
@@ -137,6 +139,32 @@ def test_ctrl_c_leaves_a_policy_and_zero_minutes_give_its_verdict(tmp_path, meth
 
     verdict = pz_agents.train(out=tmp_path, minutes=0).verdict
     assert (verdict.step, verdict.comparisons[0].after["success"].episodes) == (1, 6)
+    assert read_config(tmp_path / "config.json").get("minutes") is None
+    assert pz_agents.train(out=tmp_path).verdict.step == 3
+
+
+@pytest.mark.parametrize("method", ["grpo", "graph", "planner"])
+def test_minutes_hold_in_a_slow_game_and_the_verdict_stays_due(tmp_path, method, monkeypatch):
+    """Only turns move the clock: a second each, also where they are played side by side."""
+    clock, advance = freeze_clock(monkeypatch), Corridor._advance
+
+    def take_a_second(self, command):
+        clock[0] += 1
+        return advance(self, "left")
+
+    settings = {"algorithm": method, "env": GAME, "verdict_episodes": 6, "out": tmp_path}
+    if method == "grpo":
+        settings |= LANGUAGE
+    with monkeypatch.context() as slow:
+        slow.setattr(Corridor, "_advance", take_a_second)
+        policy = pz_agents.train(**settings, minutes=1)
+    # Episodes that are under way still end their turn.
+    assert clock[0] < 60 + GRACE_SECONDS + 40
+    assert policy.verdict is None
+    advice = judge.explain_no_verdict(read_settings(tmp_path), tmp_path)
+    assert advice.endswith(f"pz-agents train --out {tmp_path} --minutes 0")
+    verdict = pz_agents.train(out=tmp_path, minutes=0).verdict
+    assert verdict.comparisons[0].after["success"].episodes == 6
 
 
 def test_zero_minutes_need_a_stopped_run(tmp_path):
