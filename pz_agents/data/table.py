@@ -19,6 +19,7 @@ from pz_envs._caching import locked_cache
 from pz_envs._records.answers import are_padded_numbers
 from pz_envs._records.columns import Columns, list_names, normalize_name
 from pz_envs._records.record import Record, RowError
+from pz_envs._records.sharing import read_once
 from pz_envs._records.sources import CONTAINERS, Source, Split, find_source, suggest_file
 from pz_envs._records.splits import Selection, question_key, select_split
 from pz_envs.errors import DataError
@@ -159,7 +160,7 @@ def _select(table: Table, split: Split, divides: bool) -> Selection[Entry]:
     return select_split(table.entries, keys, split, parts=table.parts)
 
 
-@locked_cache(16)
+@read_once
 def _read_table(files: Source, source: DataSource, purpose: Purpose) -> Table:
     table, errors = Table(), []
     kinds: set[type[RowError]] = set()

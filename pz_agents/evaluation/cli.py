@@ -200,7 +200,10 @@ def _is_unseen(policy: Policy, arguments: Mapping[str, Any]) -> bool:
     if policy.record.has_file(source.path) or (policy.run and trained is None):
         return False
     try:
-        table, held_out = select_rows(source, "test")
+        try:  # the evaluation asks for this reading too, so the file is read once
+            table, held_out = select_rows(source, "test", "grade")
+        except DataError:
+            table, held_out = select_rows(source, "test")
     except DataError:  # the evaluation reports it
         return False
     keys = (chat_key(read_row(entry.columns(), source, "any").messages) for entry in table.entries)

@@ -32,10 +32,13 @@ from pz_bench.runner.node import Node, find_node, fit_jobs
 from pz_bench.runner.node_needs import check_nodes
 from pz_bench.store.file_record import close_abandoned_records
 from pz_bench.store.sharing import hold_suite, reserve_ids
+from pz_envs._records.sharing import share_rows
 from pz_envs._terminal import printable
+from pz_envs.files import check_writable
 from pz_envs.platforms import count_cores
 
 
+@share_rows()  # a file of questions is read once, and not by every cell
 def measure_selection(
     selection: Selection,
     runs: Path,
@@ -59,6 +62,7 @@ def measure_selection(
     options of ``pz-bench run``.
     """
     matrix, tell = selection.matrix, tell or warn
+    check_writable(runs)
     store._refuse_newer_files(runs)
     restore_notes(runs)
     close_abandoned_records(runs)

@@ -41,6 +41,7 @@ LABEL_COLUMNS = ("label", "correct", "gold", "answer_index", "answer_idx")
 _INDEX_COLUMNS = ("label", "answer_index", "answer_idx")
 _ALPHABET = string.ascii_uppercase
 _LETTERS = (*_ALPHABET, *map("".join, itertools.product(_ALPHABET, repeat=2)))
+_LETTER_LEAD = re.compile(r"\(?([A-Za-z]{1,2})[).:](.*)", re.DOTALL)
 _WRITTEN_OUT = re.compile(r"\W*a ?[).:].*?\Wb ?[).:]", re.IGNORECASE | re.DOTALL)
 
 
@@ -82,9 +83,13 @@ class Options(NamedTuple):
 
     def _find_loosely(self, answer: str) -> list[str]:
         """Return the letters in ``(b)``, ``B. blue``, ``Blue``, ``AD`` or ``0, 3``."""
+        said, lead = answer.lower(), _LETTER_LEAD.match(answer)
         for letter, text in self.by_letter.items():
-            pattern = rf"(?:\(?{letter}[).:] ?)?{re.escape(text.rstrip('.'))}\.?"
-            if re.fullmatch(pattern, answer, re.IGNORECASE):
+            plain = text.rstrip(".").lower()
+            forms = [said]
+            if lead and lead[1].upper() == letter:
+                forms += [lead[2].lower(), lead[2].removeprefix(" ").lower()]
+            if plain in forms or f"{plain}." in forms:
                 return [letter]
         labels = re.findall(r"[0-9]+|\w", answer.upper() if len(answer) < 4 else answer)
         if labels and all(label in self.letter_of for label in labels):
@@ -103,11 +108,22 @@ class Options(NamedTuple):
 
 def write_options(by_label: dict[str, str], question: str = "") -> str:
     """Return the options, one on each line; empty if ``question`` lists them with these labels."""
-    is_listed = all(
-        text in question and re.search(rf"\b{re.escape(label)}\W+{re.escape(text)}", question)
-        for label, text in by_label.items()
-    )
-    return "" if is_listed else "\n".join(f"{label}. {text}" for label, text in by_label.items())
+    if all(_is_listed(label, text, question) for label, text in by_label.items()):
+        return ""
+    return "\n".join([f"{label}. {text}" for label, text in by_label.items()])
+
+
+def _is_listed(label: str, text: str, question: str) -> bool:
+    """Return whether ``question`` has the label, then signs or spaces, then the text.
+
+    No pattern holds the text: compiling one for each option takes longer than all other reading.
+    """
+    if text not in question:
+        return False
+    if label.isalnum() and f"\n{label}. {text}" in question:
+        return True
+    gaps = (match.span(1) for match in re.finditer(rf"\b(?={re.escape(label)}(\W+))", question))
+    return any(question.find(text, start + 1, end + len(text)) >= 0 for start, end in gaps)
 
 
 def read_options(
@@ -187,11 +203,12 @@ def _read_list(
     pairs = zip(_LETTERS, items, strict=False)  # a missing option keeps its letter
     by_letter = {key: read_text(item, name).strip() for key, item in pairs if item is not None}
     texts = list(by_letter.values())
-    prefixed = [
+    prefixed = (
         re.match(rf"\(?{letter} ?[).:] ?(.+)((?s:.*))", text, re.IGNORECASE)
         for letter, text in by_letter.items()
-    ]
-    if matches := [match for match in prefixed if match] if all(prefixed) else []:
+    )
+    matches = [match for match in itertools.takewhile(bool, prefixed) if match]
+    if len(matches) == len(texts):
         texts = [match[1] for match in matches]
         by_letter = {key: m[1] + m[2] for key, m in zip(by_letter, matches, strict=True)}
     column, gold = _peek_gold(columns, output)

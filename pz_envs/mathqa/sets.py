@@ -21,6 +21,7 @@ from pz_envs._records.answers import are_padded_numbers
 from pz_envs._records.columns import Columns
 from pz_envs._records.messages import read_messages
 from pz_envs._records.record import RowError, excerpt
+from pz_envs._records.sharing import read_once
 from pz_envs._records.sources import CONTAINERS, Source, Split, find_source, suggest_file
 from pz_envs._records.splits import Selection, question_key, select_split, warn_once
 from pz_envs.datasets import find_file
@@ -124,7 +125,7 @@ def load_set(name: str, split: str | None) -> tuple[Problem, ...]:
     prefix = f"math/{name}" + (
         f"/{split}" if len(chosen.files) > 1 and not chosen.split_here else ""
     )
-    problems = _load(cast(Source, find_source(str(path))), prefix, is_published=True).problems
+    problems = _load(cast(Source, find_source(str(path))), prefix, True).problems
     return _side_of(problems, split) if chosen.split_here else problems
 
 
@@ -167,8 +168,8 @@ def _select(source: Source, split: Split, strict: bool) -> Selection[Problem]:
     return select_split(problems, keys, split, parts=parts if strict else ())
 
 
-@locked_cache(16)
-def _load(source: Source, prefix: str, *, is_published: bool = False) -> _Contents:
+@read_once
+def _load(source: Source, prefix: str, is_published: bool = False) -> _Contents:
     problems: dict[str, Problem] = {}
     keys, parts, conflicts = [], [], []
     readings: set[tuple[str, bool]] = set()
