@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from pz_agents.models import change_folder
-from pz_agents.models.transport import drop_transport
+from pz_agents.models.transport import drop_transport, is_equivalent
 from pz_agents.settings.presets import is_debug_mode
 from pz_bench.cell.contents import map_texts, texts_in
 from pz_bench.cell.data import drop_file_arguments
@@ -32,6 +32,15 @@ REVISION = "revision"
 
 DEBUG_MODE = "debug_mode"
 """A key of ``given``: the environment variable of this name chose the training's preset."""
+
+_ONLY_SCORING = (
+    *("episodes", "tasks", "agent_kwargs"),
+    *("max_tokens", "max_seconds", "max_invalid_streak", "max_repeats"),
+)
+"""The settings of a cell that never reach its training. Neither does its game's `split`."""
+
+_OF_TRAINING = ("algorithm", "env", "model", "seed", "train", "training_seed")
+"""The keys of an identity's ``spec`` that decide a training, beside the weights of `sft`."""
 
 _HASH = re.compile(r"(?<![\w.])[0-9a-f]{16,}\b")
 _SHOWN_DIFFERENCES = 4
@@ -73,6 +82,36 @@ def list_given(spec: Spec, parts: Identity) -> dict[str, Any]:
         name: values["agent_kwargs"][name] for name in spec._given_agent_kwargs
     }
     return given | {"train": train} | {name: value for name, value in sources.items() if value}
+
+
+def is_same_given(stored: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
+    """Return whether the user gave two cells the same. Their sources' episodes are in these."""
+
+    def drop_episodes(values: Mapping[str, Any]) -> dict[str, Any]:
+        return {**values, "trained_on": {**values.get("trained_on", {}), "episodes": None}}
+
+    return is_equivalent(drop_episodes(stored), drop_episodes(given))
+
+
+def drop_scoring(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what the user gave of a cell, without what only says how it is scored."""
+    kwargs = {name: value for name, value in given.get("env_kwargs", {}).items() if name != "split"}
+    kept = {name: value for name, value in given.items() if name not in _ONLY_SCORING}
+    return kept | {"env_kwargs": kwargs}
+
+
+def select_training(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the part of an identity's ``spec`` that decides its training."""
+    return {name: drop_transport(settings.get(name)) for name in _OF_TRAINING}
+
+
+def select_training_inputs(inputs: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the inputs that a training reads, but for its data and the weights of `sft`."""
+    return {
+        key: value
+        for key, value in inputs.items()
+        if key.startswith("spec.train.") or not key.startswith(("spec.", "data."))
+    }
 
 
 def _is_debug(spec: Spec) -> bool:

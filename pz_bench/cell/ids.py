@@ -177,19 +177,27 @@ def code_version() -> str:
 
 def _data(spec: Spec, envs: Sequence[str]) -> dict[str, str]:
     """Return the hashes of the files that are played, and of others that training plays."""
+    played = _hash_files(spec, spec.env, spec.env_kwargs)
+    trained = _hash_training_files(spec, envs).items()
+    return played | {name: digest for name, digest in trained if digest not in played.values()}
 
-    def identify(env: str, env_kwargs: Mapping[str, Any]) -> dict[str, str]:
-        hashes = data_identity(env, env_kwargs, spec.player)
-        return replace_copies(find(env), hashes, with_solutions=uses_expert(spec))
 
-    played = identify(spec.env, spec.env_kwargs)
-    trained: dict[str, str] = {}
-    for env in envs:
-        prefix = "train" if env == spec.env else f"train {env}"
-        for name, digest in identify(env, spec._training_env_kwargs).items():
-            if digest not in played.values():
-                trained[f"{prefix} {name}"] = digest
-    return played | trained
+def hash_training_data(spec: Spec) -> dict[str, str]:
+    """Return the hashes of all files that a cell's training plays, named as in its ``data``."""
+    return _hash_training_files(spec, _training(spec)[1])
+
+
+def _hash_training_files(spec: Spec, envs: Sequence[str]) -> dict[str, str]:
+    return {
+        f"train {name}" if env == spec.env else f"train {env} {name}": digest
+        for env in envs
+        for name, digest in _hash_files(spec, env, spec._training_env_kwargs).items()
+    }
+
+
+def _hash_files(spec: Spec, env: str, env_kwargs: Mapping[str, Any]) -> dict[str, str]:
+    hashes = data_identity(env, env_kwargs, spec.player)
+    return replace_copies(find(env), hashes, with_solutions=uses_expert(spec))
 
 
 def _policy_hash(run: str) -> str:

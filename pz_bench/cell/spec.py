@@ -41,7 +41,7 @@ class CellSettings(Settings):
     """How a cell is played and trained; a matrix sets these for many cells at once."""
 
     episodes: EpisodeCount = 5
-    """Evaluation episodes, or `all`: each task of a finite set once."""
+    """Evaluation episodes, or `all`; if not set, a trained column has its verdict's."""
 
     max_turns: int = pydantic.Field(default=100, ge=1)
     """Turns of an episode, or of each of its attempts; in a matrix the game's own if not set."""
@@ -249,6 +249,16 @@ class Spec(CellSettings):
         limits = {**self._filled.limits, "max_turns": turns}
         spec = self.model_copy(update={"max_turns": turns})
         return spec._with_filled(replace(self._filled, limits=limits))
+
+    def _with_episodes(self, count: int) -> Self:
+        """Return the cell whose ``source`` plays so many episodes. A further test keeps its own."""
+        if self.trained_on is None:
+            return self.model_copy(update={"episodes": count})
+        source = self.source
+        is_test = (self.env, self.env_kwargs) != (source.env, source.env_kwargs)
+        own = self.episodes if is_test or self.episodes != source.episodes else count
+        tasks = self.trained_on.model_copy(update={"episodes": count})
+        return self.model_copy(update={"episodes": own, "trained_on": tasks})
 
     def _with_source_turns(self, turns: int) -> Self:
         """Return a further evaluation whose source has this turn limit."""

@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from pz_agents.models.transport import drop_transport
-from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity, short_model
 from pz_bench.cell.data import normalize_inputs
@@ -31,6 +30,7 @@ from pz_bench.runner.lookup import (
 )
 from pz_bench.store.file_changes import FileChanges
 from pz_bench.store.file_record import FILES, read_record
+from pz_bench.store.trainings import has_begun_training
 from pz_envs._version import VERSION
 from pz_envs.errors import PzError
 from pz_envs.families import short_name
@@ -90,14 +90,11 @@ def explain_changes(
                 ),
             )
             job.changed = join_differences(causes)
-            if cell.status != "done":
+            if job.trained_by:
+                job.changed += " (its training is kept)"
+            elif cell.status != "done":
                 folder = store.cell_folder(runs, cell.id)
                 job.changed += f" (the unfinished cell in {folder} is not continued)"
-
-
-def has_begun_training(folder: Path) -> bool:
-    """Return whether a cell has a policy or a checkpoint."""
-    return store.has_trained(folder) or checkpoint.last_step(folder / store.TRAIN) > 0
 
 
 def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Job) -> list[str]:

@@ -2,9 +2,11 @@
 
 A run's arguments of the game hold for its whole column. Each run takes its own limits and
 decoding. The other rows take the limits of the column's first run, and the model that a run started
-from also takes that run's decoding. What the matrix gives stays, and so does a published protocol.
+from also takes that run's decoding. All play as many episodes as the longest verdict. What the
+matrix gives stays, and so does a published protocol.
 """
 
+import functools
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -16,6 +18,7 @@ from pz_agents.policy_records.runs import read_run
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.sdk.arguments import PLAY_SETTINGS
 from pz_agents.training.verdict import count_verdict_episodes
+from pz_agents.training.verdict.judge import count_episodes
 from pz_bench.cell import CellSpec, canonical, training_settings
 from pz_bench.runner.evaluation import LIMITS, policy_of
 from pz_envs import catalog
@@ -93,6 +96,11 @@ def follow_runs(cells: Sequence[CellSpec], runs: Runs) -> list[CellSpec]:
     columns: dict[str, list[_Run]] = {}
     for leader in filter(None, runs):
         columns.setdefault(column_key(leader.spec), []).append(leader)
+
+    @functools.cache
+    def count_longest(column: str) -> int:
+        return max((_count_verdict(run) for run in columns.get(column, ())), default=0)
+
     followed = []
     for spec, run in zip(cells, runs, strict=True):
         leaders = columns.get(column_key(spec), [])
@@ -100,7 +108,13 @@ def follow_runs(cells: Sequence[CellSpec], runs: Runs) -> list[CellSpec]:
             spec = _play_own_run(run)
         elif leaders:
             spec = _follow(spec, leaders)
-        followed.append(_take_episodes(spec, leaders))
+        if "episodes" in spec._filled.limits and not spec.tasks:
+            count = count_longest(column_key(spec.source))
+            if any(leader.spec.is_trained for leader in leaders):
+                spec = _raise_episodes(spec, count)
+            elif count and spec._filled.game:
+                spec = spec._with_episodes(count)
+        followed.append(spec)
     return followed
 
 
@@ -156,11 +170,16 @@ def _take_limits(spec: CellSpec, run: _Run) -> CellSpec:
     return spec._with_filled(replace(filled, limits={**filled.limits, **limits}))
 
 
-def _take_episodes(spec: CellSpec, leaders: Sequence[_Run]) -> CellSpec:
-    """Give all rows of a column of stored runs as many episodes as the longest verdict had."""
-    if "episodes" not in spec._filled.limits or spec.tasks or not spec._filled.game:
+def _count_verdict(run: _Run) -> int:
+    """Return the episodes of a stored run's verdict, or those that a training's would have."""
+    if run.spec.is_trained:
+        return count_episodes(training_settings(run.spec)) if run.spec.trains else 0
+    return count_verdict_episodes(run.policy.name)
+
+
+def _raise_episodes(spec: CellSpec, count: int) -> CellSpec:
+    """Return the cell with at least ``count`` episodes, as a default."""
+    if count <= spec.source.episodes:
         return spec
-    if any(run.spec.is_trained for run in leaders):
-        return spec
-    count = max((count_verdict_episodes(run.policy.name) or 0 for run in leaders), default=0)
-    return spec.model_copy(update={"episodes": count}) if count else spec
+    limits = {**spec._filled.limits, "episodes": count}
+    return spec._with_episodes(count)._with_filled(replace(spec._filled, limits=limits))

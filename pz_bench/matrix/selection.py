@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -31,7 +31,7 @@ from pz_bench.matrix import (
     unused,
 )
 from pz_bench.matrix.additions import add_cells
-from pz_bench.matrix.changes import explain_changes
+from pz_bench.matrix.changes import explain_changes, table_key
 from pz_bench.matrix.expansion import _needed_environments, expand, has_models
 from pz_bench.matrix.following import find_runs, follow_runs
 from pz_bench.matrix.labels import Labels, tasks_of
@@ -39,7 +39,7 @@ from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.schema import Adjust
 from pz_bench.matrix.sparing import is_of_training, spare_unselected
-from pz_bench.matrix.suites import find_suite, read_episode_counts
+from pz_bench.matrix.suites import find_suite, list_scored
 from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
 from pz_bench.protocol.schema import Reference
 from pz_bench.store.own_files import describe_splits
@@ -68,25 +68,40 @@ class Selection:
     """The name of the built-in matrix, unless an override may change how it trains."""
     joins_published: bool = False
     """The cells are added to a published table."""
-    table_episodes: Mapping[str, int] = field(default_factory=dict)
-    """The episodes that a cell outside the matrix plays, by ``tasks_of`` its column."""
+    scored: Sequence[CellSpec] = ()
+    """The table's cells, from which those outside the matrix take their number of episodes."""
 
     def with_table_episodes(self, runs: Path) -> Selection:
         """Return the selection in which new rows play as many episodes as their table's rows.
 
-        A count that the user gave, on the command line or in a matrix, stays.
+        A count that the user gave, on the command line or in a matrix, stays. A new training
+        is scored on at least its verdict's episodes.
         """
         keys = (text.partition("=")[0].strip().rpartition(".")[2] for text in self.overrides)
         if "episodes" in keys or not (self.by_hand or self.has_names):
             return self
-        counts = read_episode_counts(runs, self.matrix.name)
+        table = replace(self, scored=list_scored(runs, self.matrix.name))
         if not self.by_hand:
-            return replace(self, table_episodes=counts)
-        by_env = {spec.env: counts.get(tasks_of(spec)) for spec in self.cells}
+            return table
+        by_env = {spec.env: table._table_episodes.get(tasks_of(spec)) for spec in self.cells}
         by_env.pop(QUESTIONS_ENV, None)  # each question is played once
+        for spec in self.cells:
+            is_new = spec.trains and table_key(spec) not in table._table_keys
+            if is_new and (count := by_env.get(spec.env)):
+                by_env[spec.env] = max(count, spec.episodes)
         adjust = (Adjust(env=env, episodes=count) for env, count in by_env.items() if count)
         matrix = self.matrix.model_copy(update={"adjust": (*self.matrix.adjust, *adjust)})
         return replace(self, matrix=matrix)
+
+    @cached_property
+    def _table_episodes(self) -> dict[str, int]:
+        """The most episodes that a cell of the table has, by ``tasks_of`` its column."""
+        ordered = sorted(self.scored, key=lambda spec: spec.episodes)
+        return {tasks_of(spec): spec.episodes for spec in ordered}
+
+    @cached_property
+    def _table_keys(self) -> set[tuple[str, str, str, int]]:
+        return set(map(table_key, self.scored))
 
     @cached_property
     def cells(self) -> list[CellSpec]:
@@ -126,13 +141,18 @@ class Selection:
         added = list(map(self._take_table_episodes, added))
         envs = {spec.env for spec in added}
         cells = [*(spec for spec in self._own_cells if spec.env in envs), *added]
-        return follow_runs(cells, find_runs(cells))[len(cells) - len(added) :]
+        added = follow_runs(cells, find_runs(cells))[len(cells) - len(added) :]
+        # A verdict does not raise the count of a row that the table has already.
+        return [
+            self._take_table_episodes(spec)
+            if table_key(spec.source) in self._table_keys and not spec.run_method
+            else spec
+            for spec in added
+        ]
 
     def _take_table_episodes(self, spec: CellSpec) -> CellSpec:
-        count = self.table_episodes.get(tasks_of(spec))
-        if count is None or spec.trained_on:
-            return spec
-        return spec.model_copy(update={"episodes": count})
+        count = self._table_episodes.get(tasks_of(spec.source))
+        return spec if count is None else spec._with_episodes(count)
 
     @cached_property
     def _env_patterns(self) -> list[str]:
@@ -187,6 +207,7 @@ class Selection:
         jobs.sort(key=lambda job: not job.is_first)
         runner.renew(jobs, fresh)
         protocols.refuse_stand_ins(self.matrix, jobs)
+        runner.share_trainings(runs, jobs)
         suite = find_suite(runs, self.matrix.name)
         in_table: Sequence[store.SuiteCell] = suite.cells if suite else ()
         listed = () if self.by_hand else in_table
@@ -299,14 +320,34 @@ def _spell_as_in(matrix: Matrix, agent: str) -> str:
 
 def _split_names(options: Sequence[str] | None) -> list[str]:
     """Return the names in options like ``a,b``; a program's command line stays whole."""
-    parts = ([text] if command_prefix(text) else text.split(",") for text in options or ())
+    parts = ([text] if command_prefix(text) else _split_at_commas(text) for text in options or ())
     return [name for names in parts for name in names]
+
+
+def _split_at_commas(text: str) -> list[str]:
+    """Return the parts of ``a,b``. A path that exists keeps its commas."""
+    parts, names = text.split(","), []
+    while parts:
+        ends = range(len(parts), 1, -1)
+        end = next((end for end in ends if _has_path_with(parts[:end])), 1)
+        names.append(",".join(parts[:end]))
+        del parts[:end]
+    return names
+
+
+def _has_path_with(parts: Sequence[str]) -> bool:
+    """Return whether all parts belong to one path, as in ``PATH:Name`` and ``vllm:PATH?a=b``."""
+    text = ",".join(parts)
+    model = text.partition("?")[0]
+    paths = (text, text.rpartition(":")[0], model, model.partition(":")[2])
+    whole = (path for path in paths if path.count(",") == len(parts) - 1)
+    return any(os.path.exists(os.path.expanduser(path)) for path in whole)
 
 
 def _split_models(text: str) -> list[str]:
     """Return the models in ``a,b``. A comma in an option's list or JSON stays there."""
     specs: list[str] = []
-    for part in text.split(","):
+    for part in _split_at_commas(text):
         options = specs[-1].partition("?")[2] if specs else ""
         bare = re.sub(r'"(?:\\.|[^"\\])*"', "", unquote(options))
         is_open = '"' in bare or sum(map(bare.count, "[{")) > sum(map(bare.count, "]}"))

@@ -11,12 +11,13 @@ from pz_bench.cell import CellSpec, canonical
 from pz_bench.cell.contents import locate
 from pz_bench.cell.places import plain_slot
 from pz_bench.matrix import Matrix, label_cells
-from pz_bench.matrix.changes import has_begun_training, mark_cells, table_key
+from pz_bench.matrix.changes import mark_cells, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.matrix.names import match_environments
 from pz_bench.protocol.schema import Reference
 from pz_bench.runner import Job
 from pz_bench.runner.allowance import other_api_models
+from pz_bench.store.trainings import has_begun_training
 
 
 def find_suite(runs: Path, name: str) -> store.Suite | None:
@@ -24,15 +25,11 @@ def find_suite(runs: Path, name: str) -> store.Suite | None:
     return store.read_suite(runs, name) if name in store.suite_names(runs) else None
 
 
-def read_episode_counts(runs: Path, name: str) -> dict[str, int]:
-    """Return the most episodes that a begun cell of a suite has, by ``tasks_of`` its column."""
+def list_scored(runs: Path, name: str) -> list[CellSpec]:
+    """Return the cells of a suite that have begun their episodes."""
     suite = find_suite(runs, name)
-    counts: dict[str, int] = {}
-    for cell in suite.cells if suite else ():
-        if (store.cell_folder(runs, cell.id) / store.EPISODES).exists():
-            column = tasks_of(cell.spec)
-            counts[column] = max(counts.get(column, 0), cell.spec.episodes)
-    return counts
+    cells = suite.cells if suite else ()
+    return [cell.spec for cell in cells if (runs / cell.id / store.EPISODES).exists()]
 
 
 def drop_unstarted(runs: Path, name: str, jobs: Sequence[Job], before: store.Suite | None) -> None:

@@ -45,9 +45,11 @@ from pz_bench.runner.planning import is_stale as is_stale
 from pz_bench.runner.planning import list_ancestors, read_seal
 from pz_bench.runner.planning import plan as plan
 from pz_bench.runner.planning import renew as renew
+from pz_bench.runner.planning import share_trainings as share_trainings
 from pz_bench.runner.planning import unavailable as unavailable
 from pz_bench.store.file_record import close_record, create_record
 from pz_bench.store.sharing import Ledger, claim_cell, hold_starts, read_claim_seconds
+from pz_bench.store.trainings import copy_training, has_begun_training
 from pz_envs.errors import PzError
 from pz_envs.files import Locked
 from pz_envs.process import Child
@@ -354,6 +356,8 @@ class _Pool:
             self.schedule.release(job, again=True)
 
     def _lacks_policy(self, job: Job) -> str | None:
+        if job.trained_by and not (job.trains or store.has_trained(self.runs / job.trained_by)):
+            return f"it needs what {job.trained_by} trains"
         parent = store.cell_folder(self.runs, job.parent)
         if job.parent and not store.has_trained(parent) and read_claim_seconds(parent) is not None:
             return f"it needs what {job.parent} trains, in another command"
@@ -424,6 +428,12 @@ class _Pool:
         create_record(folder, job.outline)
         if job.fresh and (job.spec.trains or api_models(job.spec)):
             ask_anew(folder)
+        if job.trained_by and not has_begun_training(folder):
+            source = store.cell_folder(self.runs, job.trained_by)
+            # A finished training no longer changes, so its cell may be scored meanwhile.
+            with contextlib.nullcontext() if store.has_trained(source) else claim_cell(source):
+                if has_begun_training(source):
+                    copy_training(source, folder, job.outline)
         job.fresh, job.stale = False, False
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)

@@ -68,20 +68,23 @@ def _collected_turns(settings: Any) -> float:
     return float(turns * (min(settings.steps, _USUAL_STEPS) if is_limit else settings.steps))
 
 
-def estimate_bill(spec: CellSpec, sizes: PromptSizes | None = None) -> Spending:
+def estimate_bill(
+    spec: CellSpec, sizes: PromptSizes | None = None, *, has_trained: bool = False
+) -> Spending:
     """Return the tokens of a cell's model, if each turn takes a request with its whole prompt.
 
     The model is the one that plays, a learning agent's, or a search's prior. ``sizes`` are its
-    measured prompts.
+    measured prompts. If it ``has_trained``, only its evaluation counts.
     """
+    trains = spec.trains and not has_trained
     if tokens := estimate_tokens(spec):
         return Spending(*(round(spec.episodes * count) for count in tokens))
     episodes, most = spec.episodes, spec._most_turns
     if spec.model is None:
         settings: Any = training_settings(spec)
         if spec.algorithm != LEARN:
-            return _estimate_prior(spec, settings, sizes)
-        episodes += spec.trains * settings.steps * settings.episodes_per_step
+            return _estimate_prior(spec, settings, sizes, trains)
+        episodes += trains * settings.steps * settings.episodes_per_step
         most = min(settings.episode_turns, most)
     turns = _count_used(most)
     reply = USED_REPLY * float(spec.agent_kwargs.get("max_new_tokens") or EVALUATED_REPLY)
@@ -96,11 +99,13 @@ def _count_used(max_turns: int) -> float:
     return max(1.0, USED_TURNS * max_turns)
 
 
-def _estimate_prior(spec: CellSpec, settings: Any, sizes: PromptSizes | None) -> Spending:
+def _estimate_prior(
+    spec: CellSpec, settings: Any, sizes: PromptSizes | None, trains: bool
+) -> Spending:
     """Return a served prior's tokens. Returns, kept replies and proposals save many of them."""
     language, used = settings.language, _count_used(settings.episode_turns)
     turns = spec.episodes * _count_used(spec._most_turns)
-    if spec.trains:  # an evaluation plays with the search, and with the prior alone
+    if trains:  # an evaluation plays with the search, and with the prior alone
         evaluations = math.ceil(settings.steps / (settings.eval_every or settings.save_every))
         episodes = spec.episodes if settings.eval_episodes == "all" else settings.eval_episodes
         asked = settings.model_turns if settings.warm_start else _collected_turns(settings)

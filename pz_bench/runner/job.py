@@ -111,6 +111,8 @@ class Job:
     row_label: str = ""
     losses: int = 0
     """How often its actor on a cluster has died."""
+    trained_by: str = ""
+    """The id of a cell that is only scored in another way, and whose training it takes."""
     prompts: PromptSizes | None = None
     outline: Mapping[str, Any] | None = field(default=None, compare=False)
     is_first: bool = False

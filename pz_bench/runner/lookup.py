@@ -3,6 +3,9 @@
 A stored cell is taken if its inputs are unchanged, and the user gave the same or its settings come
 to the same. Its defaults, its libraries and its revisions may differ.
 A cell with a record of its files is compared by its outline and by that record.
+
+A cell that has not trained yet takes the training of a stored one, by the same rules applied to
+what decides a training alone.
 """
 
 import functools
@@ -17,19 +20,24 @@ from pz_agents.models.transport import drop_transport, is_equivalent
 from pz_agents.training import checkpoint
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
-from pz_bench.cell.data import drop_file_arguments, normalize_inputs
+from pz_bench.cell.contents import ENTRY_FILES_ONLY
+from pz_bench.cell.data import drop_file_arguments, normalize_data, normalize_inputs, uses_expert
 from pz_bench.cell.given import (
     DEBUG_MODE,
     PARENTS,
     REVISION,
+    drop_scoring,
+    is_same_given,
     join_differences,
     list_differences,
     list_given,
     list_inputs,
     list_libraries,
+    select_training,
+    select_training_inputs,
     write_out,
 )
-from pz_bench.cell.ids import Identity
+from pz_bench.cell.ids import Identity, hash_training_data
 from pz_bench.cell.outline import align_outputs, outline_of
 from pz_bench.cell.spec import CHOSEN
 from pz_bench.cell.training import align_training
@@ -38,6 +46,7 @@ from pz_bench.store.file_changes import FileChanges
 from pz_bench.store.file_record import FILES, FileRecord, read_record
 from pz_bench.store.sharing import read_reserved
 from pz_bench.store.spending import read_spending
+from pz_bench.store.trainings import has_begun_training
 from pz_envs._formats import NewerFormatError
 from pz_envs._version import VERSION, version_key
 from pz_envs.errors import DataError
@@ -47,12 +56,16 @@ _STREAK_LIMITS = frozenset({"max_invalid_streak", "max_repeats"})
 
 
 class Found(NamedTuple):
-    """The identity of a cell, stored or new, and how its defaults and libraries differ now."""
+    """The identity of a cell, stored or new, and how its defaults and libraries differ now.
+
+    ``trained_by`` is the id of another cell, whose training it takes.
+    """
 
     parts: Identity
     other_defaults: str = ""
     other_versions: str = ""
     outline: Identity | None = None
+    trained_by: str = ""
 
 
 class Lookup:
@@ -79,6 +92,8 @@ class Lookup:
                 found = self._find_by_record(spec, parts, with_parents(outline, parts))
             else:
                 found = self._find_by_inputs(spec, parts)
+            if spec.trains:
+                found = self._find_training(spec, parts, found, parents.get("sft"))
             marks = filter(None, (each.other_defaults for each in (found, *parents.values())))
             self._found[key] = found._replace(other_defaults=next(marks, ""))
         return self._found[key]
@@ -112,6 +127,52 @@ class Lookup:
             hashes = sorted(change.now for change in changes)
             parts = {**parts, REVISION: cell_id({"after": cell_id(parts), "files": hashes})}
         return Found(parts, outline=outline)
+
+    def _find_training(
+        self, spec: CellSpec, parts: Identity, found: Found, start: Found | None
+    ) -> Found:
+        """Return ``found`` with the stored training that it can take; ``start`` is its `sft`."""
+        own = cell_id(found.parts)
+        if has_begun_training(self._runs / own) or store.peek_status(self._runs, own) == "done":
+            return found
+        for stored in self._trained.get(_row_key(parts), ()):
+            folder, cell, today = self._folder(stored), stored, parts
+            if start and not self._starts_from(stored, start):
+                continue
+            if found.outline and (record := read_record(folder)):
+                if self._files.find(record, spec):
+                    continue
+                cell, today = as_outlined(stored, record, spec, found.outline), found.outline
+            if not _has_training_inputs(cell, spec, today, is_outline=cell is not stored):
+                continue
+            old, new = map(select_training, (_read_settings(cell, spec, today), today["spec"]))
+            if canonical(old) == canonical(new):
+                return found._replace(trained_by=stored.id)
+            is_given = is_same_given(*map(drop_scoring, (cell.given, list_given(spec, today))))
+            if is_given and store.has_trained(folder) and not _is_edited(cell, spec):
+                kept = {**found.parts, "spec": {**found.parts["spec"], "train": stored.train}}
+                defaults = join_differences(list_differences({"spec": old}, {"spec": new}))
+                return found._replace(parts=kept, other_defaults=defaults, trained_by=stored.id)
+        return found
+
+    def _starts_from(self, cell: store.CellResult, start: Found) -> bool:
+        """Return whether a stored cell has trained on from the weights that ``start`` has."""
+        ids = cell.identity["spec"].get("sft", ""), start.trained_by or cell_id(start.parts)
+        old, new = (store.policy_folder(self._runs / name) / checkpoint.MANIFEST for name in ids)
+        return old.is_file() and new.is_file() and old.read_bytes() == new.read_bytes()
+
+    @functools.cached_property
+    def _trained(self) -> dict[str, list[store.CellResult]]:
+        """The cells whose training may be taken: finished trainings first, then the newest."""
+        cells: dict[str, list[store.CellResult]] = {}
+        for cell in sorted(
+            itertools.chain(*self._cells.values()),
+            key=lambda cell: (store.has_trained(self._folder(cell)), cell.created),
+            reverse=True,
+        ):
+            if has_begun_training(self._folder(cell)) and not cell.outdated:
+                cells.setdefault(_row_key(cell.identity), []).append(cell)
+        return cells
 
     @functools.cached_property
     def _cells(self) -> dict[str, list[store.CellResult]]:
@@ -147,7 +208,7 @@ class Lookup:
             if cell.id in exact:
                 return True
             stored = write_out(cell.spec, cell.identity)
-            is_given = is_equivalent(cell.given, given)
+            is_given = is_same_given(cell.given, given)
             unnamed = set(_STREAK_LIMITS & spec._filled.limits.keys()) - cell.given.keys()
             if os.path.basename(stored["algorithm"]) == written["algorithm"]:
                 unnamed.add("algorithm")  # the same file, named by a relative path
@@ -175,10 +236,26 @@ class Lookup:
     def _has_work(self, cell: store.CellResult) -> bool:
         """Return whether to begin the cell anew would lose time or money."""
         folder = self._folder(cell)
-        if cell.status == "done" or store.has_trained(folder) or read_spending(folder):
+        if cell.status == "done" or has_begun_training(folder) or read_spending(folder):
             return True
-        has_episode = any(episode.status != "failed" for episode in store.read_episodes(folder))
-        return has_episode or checkpoint.last_step(folder / store.TRAIN) > 0
+        return any(episode.status != "failed" for episode in store.read_episodes(folder))
+
+
+def _has_training_inputs(
+    cell: store.CellResult, spec: CellSpec, parts: Identity, *, is_outline: bool
+) -> bool:
+    """Return whether a stored cell's training has read what that of ``spec`` would."""
+    if select_training_inputs(cell.inputs) != select_training_inputs(list_inputs(spec, parts)):
+        return False
+    normalize = functools.partial(normalize_data, with_solutions=uses_expert(spec))
+    stored = normalize(cell.spec, cell.identity.get("data", {}))
+    if stored == normalize(spec, parts["data"]):
+        return True
+    with ENTRY_FILES_ONLY.set(is_outline):
+        needed = set(normalize(spec, hash_training_data(spec)).values())
+    # An identity does not say which of its scored files were trained on too.
+    trained = {digest for name, digest in stored.items() if name.startswith("train ")}
+    return trained <= needed <= set(stored.values())
 
 
 def _is_edited(cell: store.CellResult, spec: CellSpec) -> bool:

@@ -226,7 +226,7 @@ class Schedule:
         pilots = {name: place for place, name in enumerate(find_pilots(self.waiting))}
         self.waiting.sort(key=lambda job: (not job.source, pilots.get(job.id, len(pilots))))
         self._running: dict[str, Job] = {}
-        self._training = {job.id for job in self.waiting if job.trains}
+        self._training = {job.id for job in self.waiting if job.trains or job.trained_by}
 
     def take(self) -> Job | None:
         """Return the next job that can start now, with its ``devices``; None if none can."""
@@ -237,7 +237,8 @@ class Schedule:
         for position, job in enumerate(self.waiting):
             count = job.need.gpus if job.trains else job.need.players
             full = bool(self._node.devices) and count > len(free)
-            if job.parent in self._training or full or 0 < most < host + _host_bytes(job):
+            waits = not self._training.isdisjoint((job.parent, job.trained_by))
+            if waits or full or 0 < most < host + _host_bytes(job):
                 continue
             job.devices = free[:count]
             self._running[job.id] = self.waiting.pop(position)

@@ -3,6 +3,7 @@
 import heapq
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -103,7 +104,9 @@ def _make_line(job: Job, prices: Mapping[str, Price], hours: float | None) -> Li
     is_refused = job.state == "not_run" and explain_refusal(spec) is not None
     bill = Spending()
     if (is_served or price) and not is_refused:
-        bill = job.bill.high if job.bill else estimate_bill(_shorten(job), job.prompts)
+        has_trained = bool(job.trained_by) and not job.trains
+        estimate = partial(estimate_bill, _shorten(job), job.prompts, has_trained=has_trained)
+        bill = job.bill.high if job.bill else estimate()
     return Line(job, bill, price, hours, _list_unpriced(job, prices), is_refused)
 
 

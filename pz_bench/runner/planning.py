@@ -8,15 +8,17 @@ from pz_agents._user_code import is_library_file
 from pz_agents.methods import list_spellings
 from pz_agents.models.transport import is_equivalent
 from pz_bench import store
-from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
+from pz_bench.cell import CellSpec, canonical, cell_id, code_version, identity, mark_own_algorithm
 from pz_bench.cell.contents import locate
-from pz_bench.cell.given import PARENTS, REVISION
+from pz_bench.cell.given import PARENTS, REVISION, select_training
+from pz_bench.cell.training import align_training
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.downloads import fetch_models, find_lack, refuse_jobs
 from pz_bench.runner.job import Job
 from pz_bench.runner.lookup import Lookup
 from pz_bench.runner.node import need_of
 from pz_bench.runner.refusals import explain_refusal
+from pz_bench.store.trainings import has_begun_training
 from pz_envs._fetching import missing_for
 from pz_envs._version import VERSION
 from pz_envs.catalog import find
@@ -62,9 +64,9 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
     found = lookup.find(spec)
     job = Job(spec, cell_id(found.parts), found.parts, "owed", need=need_of(spec))
     job.other_defaults, job.other_versions = found.other_defaults, found.other_versions
-    job.outline = found.outline
+    job.outline, job.trained_by = found.outline, found.trained_by
     folder = store.cell_folder(runs, job.id)
-    job.trains = spec.trains and not store.has_trained(folder)
+    job.trains = spec.trains and not store.has_trained(runs / (job.trained_by or job.id))
     job.seal = ""
     if (folder / store.CELL).exists():
         cell = store.read_cell(folder)
@@ -103,7 +105,8 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
     """Make the named jobs pending again. Their results stay until each is started.
 
     Cells that evaluate what they train, or train on from it, are pending again with them. Each
-    gets today's defaults and libraries, and so perhaps another id.
+    gets today's defaults and libraries, and so perhaps another id. With ``defaults``, a cell keeps
+    its training unless the defaults of that have changed.
 
     Args:
         jobs: the plan.
@@ -122,11 +125,14 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
         for name in ("all", job.id, *spellings, *marks):
             known.setdefault(name, set()).add(job.id)
     ids: set[str] = set()
+    retrained: set[str] = set()
     for name in names:
         if (key := name if name in known else locate(name)) not in known:
             hint = did_you_mean(name, known)
             raise ConfigError(f"--fresh {name}: no such cell in this run.{hint} See: pz-bench plan")
         ids |= known[key]
+        retrained |= known[key] if key != "defaults" else set()
+    retrained |= {job.id for job in jobs if job.id in ids and not _has_todays_training(job)}
     for job in jobs:
         if not {job.id, *list_ancestors(job.parts)} & ids:
             continue
@@ -135,11 +141,38 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
             if job.state == "done":
                 named = "it" if job.id in ids else "the cell whose weights it uses"
                 job.changed = f"--fresh names {named}"
-            job.state, job.reason, job.fresh, job.trains = "owed", None, True, job.spec.trains
+            is_kept = job.spec.trains and not {job.id, *list_ancestors(job.parts)} & retrained
+            job.trained_by = (job.trained_by or job.id) if is_kept and not job.trains else ""
+            job.state, job.reason, job.fresh = "owed", None, True
+            job.trains = job.spec.trains and not job.trained_by
         elif job.id in names:
             command = f" Get it: {why[1]}" if why[1] else ""
             raise ConfigError(f"--fresh {job.id}: it cannot be run here. {why[0]}{command}")
     _give_new_ids([job for job in jobs if job.fresh])
+
+
+def _has_todays_training(job: Job) -> bool:
+    """Return whether a job's cell has a finished training, with the settings of today."""
+    if job.trains or job.outdated or not job.spec.trains:
+        return False
+    today = identity(job.spec)["spec"]["train"]
+    return is_equivalent(align_training(job.parts["spec"]["train"], today, job.spec), today)
+
+
+def share_trainings(runs: Path, jobs: Sequence[Job]) -> None:
+    """Let only one of the pending jobs that differ in their scoring alone train."""
+    pending = [job for job in jobs if job.state == "owed" and job.trains and not job.fresh]
+    begun = {job.id for job in pending if has_begun_training(runs / job.id)}
+    trainers: dict[str, str] = {}
+    shared = {job.id: job.trained_by for job in jobs if job.trained_by}
+    for job in sorted(pending, key=lambda job: (bool(job.parent), job.id not in begun)):
+        spec, start = job.spec, shared.get(job.parent, job.parent)
+        # An identity has no paths, but these jobs name their files at the same moment.
+        names = [spec.algorithm, spec.env, spec.model, spec._training_env_kwargs, start]
+        key = canonical([select_training(job.parts["spec"]), names])
+        if (trainer := trainers.setdefault(key, job.id)) != job.id and job.id not in begun:
+            job.trained_by, job.trains = trainer, False
+            shared[job.id] = shared.get(trainer, trainer)
 
 
 def _give_new_ids(jobs: Sequence[Job]) -> None:
@@ -156,6 +189,8 @@ def _give_new_ids(jobs: Sequence[Job]) -> None:
             parts = dict(job.parts)  # else the earlier options would still find the old result
         renamed[job.id] = cell_id(parts)
         job.id, job.parts, job.other_versions = cell_id(parts), parts, ""
+        if job.trained_by == job.id:  # its folder is emptied
+            job.trained_by, job.trains = "", True
 
 
 def _renewed_identity(job: Job) -> dict[str, Any]:

@@ -12,11 +12,10 @@ from typing import Any, Literal
 
 from pz_agents.config import parse_settings
 from pz_agents.models.prices import Spending
-from pz_agents.models.transport import is_equivalent
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.rollout.evaluation import Evaluation
 from pz_bench.cell import CellSpec, cell_id, code_version
-from pz_bench.cell.given import list_given, list_inputs
+from pz_bench.cell.given import is_same_given, list_given, list_inputs
 from pz_bench.cell.revisions import list_outdated
 from pz_bench.migrate import upgrade_cell
 from pz_bench.store.episodes import (
@@ -217,7 +216,7 @@ def create_cell(runs: Path, spec: CellSpec, identity: Mapping[str, Any]) -> Path
         )
         write_cell(folder, replace(cell, given=given, inputs=list_inputs(spec, identity)))
     elif (cell := read_cell(folder)).spec != spec:
-        if is_equivalent(cell.given, given):
+        if is_same_given(cell.given, given):
             train = {**cell.spec.train, **{name: spec.train[name] for name in given["train"]}}
             limits = {name: value for name, value in cell.spec if name in spec._filled.limits}
             kwargs = {**cell.spec.agent_kwargs, **spec._given_agent_kwargs}

@@ -110,6 +110,15 @@ def create_record(folder: Path, outline: Identity | None) -> None:
         _write(folder, FileRecord(outline=dict(outline)))
 
 
+def copy_record(source: Path, folder: Path, outline: Identity | None) -> None:
+    """Give a cell that takes over the training of ``source`` the record of its files, if any."""
+    if outline and (record := read_record(source)):
+        settings = {**outline["spec"], "train": record.outline["spec"]["train"]}
+        _write(folder, record.model_copy(update={"outline": {**outline, "spec": settings}}))
+    else:  # an empty record would say that the training has read nothing
+        (folder / FILES).unlink(missing_ok=True)
+
+
 def start_recording(folder: Path, spec: CellSpec) -> None:
     """Keep the journal of a cell that has a record, until this process ends or takes another."""
     close_record(folder)
