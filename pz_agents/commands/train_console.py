@@ -33,6 +33,7 @@ from pz_agents.training.steps import OnProgress
 from pz_agents.training.verdict import count_verdict_episodes, read_verdict
 from pz_agents.training.verdict.judge import explain_no_verdict
 from pz_envs._terminal import printable
+from pz_envs.files import spell_folder
 
 PIPED_SECONDS = 20.0
 """In a pipe, a status line comes after so long without any line."""
@@ -174,7 +175,7 @@ def show_result(settings: Any, folder: Path, policy: Path) -> None:
 
 def _list_next_steps(settings: Any, folder: Path) -> dict[str, Sequence[str]]:
     """Return at most three things to do with a finished run, each with its command's words."""
-    run, ending = str(folder), read_ending(folder, settings)
+    run, ending = spell_folder(folder), read_ending(folder, settings)
     # The folder of `learn` plays by itself.
     agent = "zeroshot" if settings.algorithm == LEARN else getattr(settings, "agent", "zeroshot")
     list_steps = _list_data_steps if getattr(settings, "datasets", ()) else _list_game_steps

@@ -10,6 +10,7 @@ import csv
 import io
 import logging
 import math
+import shlex
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -87,7 +88,7 @@ def train_only(
                 "%d of %d groups are ready; is `pz-agents train --mode explore --out %s` running?",
                 ready,
                 needed,
-                folder,
+                shlex.quote(str(folder)),
             )
         time.sleep(_POLL_SECONDS)
 

@@ -60,7 +60,7 @@ def select(**options):
 
 def test_a_run_names_the_command_that_trains_it_on(command):
     said = command("pz-agents train --out explored")[2]
-    assert "pz-bench view explored" in said
+    assert "pz-bench view ./explored" in said
     code, _, said = command(said.partition("train on:")[2].splitlines()[0])
     assert (code, "step 4/4" in said, "step 2/4" in said) == (0, True, False)
 

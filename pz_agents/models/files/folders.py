@@ -117,7 +117,7 @@ def find_policy(run: Path) -> Path:
     newest = f", or name its newest checkpoint: {steps[-1]}" if steps else ""
     raise WrongModelError(
         f"The run {run} is not finished: it has no policy/. Finish it (pz-agents train --out "
-        f"{run}){newest}"
+        f"{shlex.quote(str(run))}){newest}"
     )
 
 

@@ -112,7 +112,7 @@ def test_a_run_starts_from_another_and_the_commands_play_it():
     words = "train --algorithm learn --from first --steps 1 --out second --set verdict_episodes=8"
     result = CliRunner().invoke(app, words.split(), catch_exceptions=False)
     assert "there was nothing to learn" in result.output
-    assert "pz-bench run -a second" in result.output
+    assert "pz-bench run -a ./second" in result.output
     result = CliRunner().invoke(app, ["eval", "--agent", "second"], catch_exceptions=False)
     assert "Won 100.0 %" in result.output
     result = CliRunner().invoke(app, ["episodes", "second", "--last", "1"], catch_exceptions=False)
