@@ -40,7 +40,7 @@ def share_rows() -> Iterator[None]:
 def read_once[Reader: Callable[..., Any]](read: Reader) -> Reader:
     """Cache a function of a ``Source`` and of further values, whose ``repr`` decides its result."""
 
-    def find_file(*args: Any) -> Path | None:
+    def find_file(*args: object) -> Path | None:
         folder = os.environ.get(_FOLDER_VARIABLE, "")
         if not os.path.isdir(folder):
             return None
@@ -48,10 +48,10 @@ def read_once[Reader: Callable[..., Any]](read: Reader) -> Reader:
         return Path(folder, hashlib.sha256(key.encode()).hexdigest())
 
     @locked_cache(_KEPT_IN_MEMORY)
-    def load(source: Source, *args: Any) -> Any:
-        file = find_file(source, *args)
+    def load(source: Source, *args: Any, **options: Any) -> Any:
+        file = find_file(source, *args, options)
         if file is None or not file.exists():
-            return read(source, *args)
+            return read(source, *args, **options)
         for part in source.parts:
             if isinstance(part, Path):  # a cell's journal must show that it depends on the file
                 part.open("rb").close()
@@ -59,9 +59,9 @@ def read_once[Reader: Callable[..., Any]](read: Reader) -> Reader:
             return pickle.loads(file.read_bytes())  # only this user can write in the folder
 
     @functools.wraps(read)
-    def call(*args: Any) -> Any:
-        rows = load(*args)
-        if (file := find_file(*args)) and not file.exists():
+    def call(*args: Any, **options: Any) -> Any:
+        rows = load(*args, **options)
+        if (file := find_file(*args, options)) and not file.exists():
             with contextlib.suppress(OSError), pause_journal():
                 write_atomic(file, pickle.dumps(rows))
         return rows

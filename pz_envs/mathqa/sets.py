@@ -125,7 +125,7 @@ def load_set(name: str, split: str | None) -> tuple[Problem, ...]:
     prefix = f"math/{name}" + (
         f"/{split}" if len(chosen.files) > 1 and not chosen.split_here else ""
     )
-    problems = _load(cast(Source, find_source(str(path))), prefix, True).problems
+    problems = _load(cast(Source, find_source(str(path))), prefix, is_published=True).problems
     return _side_of(problems, split) if chosen.split_here else problems
 
 
@@ -169,7 +169,7 @@ def _select(source: Source, split: Split, strict: bool) -> Selection[Problem]:
 
 
 @read_once
-def _load(source: Source, prefix: str, is_published: bool = False) -> _Contents:
+def _load(source: Source, prefix: str, *, is_published: bool = False) -> _Contents:
     problems: dict[str, Problem] = {}
     keys, parts, conflicts = [], [], []
     readings: set[tuple[str, bool]] = set()

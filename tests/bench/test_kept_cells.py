@@ -261,7 +261,8 @@ def test_a_repeated_cell_is_explained_by_what_the_user_changed(capsys, retune):
     folder = store_with_other_names(job, status="done")
     store.write_suite(RUNS, store.Suite("m", cells=(store.SuiteCell(folder.name, job.spec),)))
     retune()
-    assert plan_matrix(capsys, ROW | {"episodes": 6})["changed"] == "`episodes` was 5 and is 6"
+    changed = plan_matrix(capsys, ROW | {"episodes": 6})["changed"]
+    assert changed == f"`episodes` was {job.spec.episodes} and is 6"
 
 
 def test_a_stopped_training_is_continued_or_named(capsys, monkeypatch):
