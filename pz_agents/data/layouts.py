@@ -29,7 +29,7 @@ from pz_envs.mathqa.task_parts import note_left_out
 _WHOLE_CHAT = "the row is a whole chat, which only `--algorithm sft` learns from"
 _NO_REPLY = "a chat with a reply by `assistant`, or a column with the reply, is needed"
 _NAME_OUTPUT = "Name the column as `output`, e.g. --set output=NAME."
-_VERDICT_COLUMNS = ("label", "kto_tag", "loss")
+_VERDICT_COLUMNS = ("label", "kto_tag", "loss", "loss_weight")
 _KTO_REPLIES = ("completion", "output", "response", "content")
 
 
@@ -120,6 +120,8 @@ def read_chat(columns: Columns, source: DataSource) -> Chat:
     if is_prompt or source.output is not None or not has_reply or messages[-1]["role"] == "user":
         reply_name, replies = _read_reply(columns, source, required=not has_reply)
         if replies:
+            if replies[0]["role"] == "assistant":
+                questions.refuse_begun_reply(name, questions.split_chat(messages)[1], reply_name)
             names.append(reply_name)
             messages = _join_reply(messages, replies)
     if "ground_truth" in messages[-1]:
@@ -129,6 +131,7 @@ def read_chat(columns: Columns, source: DataSource) -> Chat:
         messages = [*messages[:-1], {**last, "content": last["content"] or truth}]
     _refuse_bad_example(columns, names[-1])
     _check_replies(messages)
+    questions.refuse_template(messages)
     tools = columns.first(("tools", "functions"))[1]
     note_left_out(columns, name, messages)
     return Chat(_name_layout(names), messages, None if tools is None else read_tools(tools) or None)
@@ -232,8 +235,12 @@ def _check_replies(messages: list[Message]) -> None:
             raise UnwantedRowError("a reply is empty")
 
 
-def read_question(columns: Columns, source: DataSource, *, needs_answer: bool) -> Question:
+def read_question(
+    columns: Columns, source: DataSource, *, needs_answer: bool, uses_answer: bool = True
+) -> Question:
     """Return a row as a question. Without ``needs_answer``, it may lack a usable answer.
+
+    Without ``uses_answer``, a message by the assistant at the end of a prompt is not taken for one.
 
     Raises:
         RowError: it has no question, or no answer where one is needed or named in ``output``.
@@ -251,6 +258,7 @@ def read_question(columns: Columns, source: DataSource, *, needs_answer: bool) -
         if needs_answer or source.output is not None:
             raise
         gold = questions.Gold()
+    questions.refuse_begun_reply(name, reply, gold.column if uses_answer else "")
     note_left_out(columns, name, messages)
     layout = _name_layout([name, gold.column])
     return Question(layout, prompt, system, text, gold.answers, gold.wrong)

@@ -211,7 +211,9 @@ def read_row(
     """Return a row as a chat or as a question, as ``purpose`` needs it; raises RowError."""
     if purpose == "imitate" or (purpose == "any" and layouts.holds_chat(columns, source)):
         return layouts.read_chat(columns, source)
-    return layouts.read_question(columns, source, needs_answer=purpose == "grade")
+    return layouts.read_question(
+        columns, source, needs_answer=purpose == "grade", uses_answer=purpose != "ask"
+    )
 
 
 def _check_row(

@@ -22,6 +22,12 @@ Message = dict[str, Any]
 REASONING_FIELDS = ("reasoning_content", "reasoning", "thinking", "thought")
 """Where a message or a row may hold the thought before a reply."""
 
+CANNOT_CONTINUE = (
+    "pz does not continue a begun reply. Remove that message, or move its text to the start of "
+    "the reply that is taught"
+)
+"""What to tell whoever gives a prompt that ends with the beginning of its reply."""
+
 _ROLES = {
     **dict.fromkeys(("system", "developer"), "system"),
     **dict.fromkeys(("user", "human", "prompter"), "user"),
@@ -30,7 +36,11 @@ _ROLES = {
     **dict.fromkeys(("tool_response", "tool_result", "function_response"), "tool"),
     **dict.fromkeys(("tool_call", "function_call"), "tool_call"),
 }
-_LOSS_FLAGS = ("loss", "weight", "step_loss_mask", "loss_mask", "train", "training", "loss_scale")
+_LOSS_FLAGS = (
+    *("loss", "weight", "loss_weight", "loss_scale", "loss_mask", "step_loss_mask", "has_loss"),
+    *("train", "training", "trainable"),
+)
+_PREFIX_FLAGS = ("prefix", "partial")
 _FLAG_WORDS = {"true": True, "1": True, "1.0": True, "false": False, "0": False, "0.0": False}
 _MEDIA_FIELDS = ("images", "image", "audio", "audios", "videos", "video")
 _TEXT_FIELDS = ("content", "value", "text", "parts")
@@ -180,6 +190,9 @@ def _read_parts(message: Message, parts: list[Any]) -> list[Message]:
         fields = part if isinstance(part, dict) else {"text": part}
         kind, is_reply = fields.get("type") or "text", message["role"] == "assistant"
         text = fields.get("text") if fields.get("text") is not None else fields.get("content")
+        flags = {name: fields[name] for name in _LOSS_FLAGS if not is_empty(fields.get(name))}
+        if is_reply and not all(read_flag(flag, name) for name, flag in flags.items()):
+            raise RowError("a part of the reply has its own loss flag. Give it to a whole message")
         if kind in _TEXT_PARTS and isinstance(text, str):
             texts.append(text)
         elif kind in ("thinking", "reasoning") and is_reply:
@@ -208,6 +221,11 @@ def _read_reply_fields(message: Message, fields: Columns) -> None:
     for name in _LOSS_FLAGS:
         if not is_empty(flag := fields.get(name)) and not read_flag(flag, name):
             message["loss"] = False
+    if not is_empty(flag := fields.get("masked")) and read_flag(flag, "masked"):  # torchtune's
+        message["loss"] = False
+    for name in _PREFIX_FLAGS:
+        if fields.get(name) is True:
+            raise RowError(f"`{name}` marks the beginning of a reply. {CANNOT_CONTINUE}")
     if (truth := fields.get("ground_truth")) is not None:  # Open-Reasoner-Zero
         message["ground_truth"] = truth.get("value") if isinstance(truth, dict) else truth
 

@@ -4,12 +4,19 @@ A question is a list of messages, or text. Text comes with the other parts of it
 passage and options; see ``task_parts``.
 """
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from pz_envs._records.answers import ANSWER_COLUMNS, REPLY_COLUMNS, find_answer, read_answers
 from pz_envs._records.columns import QUESTION_COLUMNS, Columns, is_empty, read_text
-from pz_envs._records.messages import Message, holds_messages, parse_nested, read_messages
+from pz_envs._records.messages import (
+    CANNOT_CONTINUE,
+    Message,
+    holds_messages,
+    parse_nested,
+    read_messages,
+)
 from pz_envs._records.record import RowError, excerpt
 from pz_envs.mathqa.options import (
     LABEL_COLUMNS,
@@ -25,6 +32,18 @@ CHAT_COLUMNS = ("messages", "conversations", "conversation", "chat", "dialog", "
 
 KNOWN_COLUMNS = frozenset((*CHAT_COLUMNS, *QUESTION_COLUMNS, *ANSWER_COLUMNS, *REPLY_COLUMNS))
 """The names by which the header of a table is recognised."""
+
+_REPLY_MARK = re.compile(
+    r"<[|\uff5c]\w+[|\uff5c]>(?:assistant|model)\b|<[|\uff5c]assistant[|\uff5c]>"
+    r"|<(?:start_of_turn|\|turn)>model\b|\[/INST\]|<\|CHATBOT_TOKEN\|>",
+    re.IGNORECASE,
+)
+"""What published chat templates write before a reply."""
+
+_FIRST_MARK = re.compile(
+    r"\s*(?:<[|\uff5c]|<(?:s|bos|start_of_turn)>|\[(?:INST|gMASK|SYSTEM_\w+)\])"
+)
+_EMPTY_REPLY = re.compile(r"(?:\s|<[^<>\s]+>)*")
 
 
 class Question(NamedTuple):
@@ -117,12 +136,40 @@ def split_chat(messages: list[Message]) -> tuple[list[Message], Message | None]:
     return messages[:-1], messages[-1]
 
 
+def refuse_template(messages: Sequence[Message]) -> None:
+    """Raise RowError if a prompt has been through a chat template, so that it would get a second.
+
+    Such a text has the mark before a reply, and begins or ends with marks. One that only mentions
+    them is a question like any other.
+    """
+    for text in (message["content"] for message in messages if message["role"] == "user"):
+        marks = list(_REPLY_MARK.finditer(text))
+        if marks and (_FIRST_MARK.match(text) or _EMPTY_REPLY.fullmatch(text, marks[-1].end())):
+            raise RowError(
+                f"the prompt already has a chat template (`{marks[-1][0]}`), and the model's own "
+                "would be put around it. Give the plain question, or a list of {role, content}"
+            )
+
+
+def refuse_begun_reply(column: str, reply: Message | None, answer_column: str) -> None:
+    """Raise RowError if the prompt in ``column`` ends with a ``reply`` that is not its answer."""
+    if column in CHAT_COLUMNS or reply is None or "ground_truth" in reply:
+        return
+    if answer_column != "content" and not is_empty(reply["content"]):
+        raise RowError(
+            f"`{column}` ends with a message by the assistant, {excerpt(reply['content'])}. "
+            f"{CANNOT_CONTINUE}"
+        )
+
+
 def flatten_prompt(messages: Sequence[Message]) -> Question:
     """Return a prompt as one turn. Earlier turns become part of the text, after their role.
 
     Raises:
-        RowError: the prompt does not end with a question by the user, or has tool calls.
+        RowError: the prompt does not end with a question by the user, or has tool calls or a chat
+            template.
     """
+    refuse_template(messages)
     system = [message["content"].strip() for message in messages if message["role"] == "system"]
     turns = [message for message in messages if message["role"] != "system"]
     if any(turn["role"] == "tool" or "tool_calls" in turn for turn in turns):

@@ -219,6 +219,7 @@ def _read_problem(columns: Columns) -> tuple[str, list[str], int]:
     answer_name, texts, _ = questions.read_gold(columns, reply, None, text)
     if not answer_name:
         raise RowError(f"no column with the answer, such as `answer`. {columns.present()}")
+    questions.refuse_begun_reply(name, reply, answer_name)
     answers = [final_answer(answer) for answer in texts]
     if not all(answers):
         raise RowError(f"column `{answer_name}` holds no final answer; got {excerpt(texts[0])}")

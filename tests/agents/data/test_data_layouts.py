@@ -274,3 +274,54 @@ def test_a_subclass_may_keep_its_own_solution(tmp_path):
     assert env.solution == "7"
     env.solution = ["mine"]
     assert env.solution == ["mine"]
+
+
+BEGUN = say("assistant", "Let me think. <think>")
+
+
+def test_prompt_that_ends_with_a_begun_reply_is_refused(tmp_path):
+    message = "`prompt` ends with a message by the assistant.*does not continue"
+    for row in ({"answer": "4"}, {"reward_model": {"ground_truth": "4"}}, {"completion": [REPLY]}):
+        for read in (chat, question):
+            with pytest.raises(RowError, match=message):
+                read({"prompt": [ASK, BEGUN], **row})
+    source = DataSource(path=write(tmp_path, [{"prompt": [ASK, BEGUN]}]))
+    with pytest.raises(DataError, match=message):
+        select_rows(source, "train", "ask")
+    with pytest.raises(RowError, match="`prefix` marks the beginning of a reply"):
+        chat({"messages": [ASK, {**BEGUN, "prefix": True}]})
+    assert question({"messages": [ASK, REPLY], "answer": "4"}).answers == ("4",)
+    assert question({"prompt": [ASK, say("assistant", "")], "answer": "4"}).text == "ping?"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "<|im_start|>user\nping?<|im_end|>\n<|im_start|>assistant\n<think>",
+        "<|begin_of_text|>ping?<|eot_id|><|start_header_id|>assistant<|end_header_id|>\n\nSo,",
+        "<s>[INST] ping? [/INST]",
+        "<bos><start_of_turn>user\nping?<end_of_turn>\n<start_of_turn>model\n",
+        "ping?<\uff5cAssistant\uff5c><think>\n",
+    ],
+)
+def test_prompt_with_a_chat_template_is_refused(text):
+    for read in (chat, question):
+        for prompt in (text, [say("user", text)]):
+            with pytest.raises(RowError, match="already has a chat template"):
+                read({"prompt": prompt, "answer": "4"})
+        assert read({"prompt": f"What does `{text}` mean?", "answer": "4"})
+
+
+@pytest.mark.parametrize("flag", [{"loss_weight": 0}, {"trainable": False}, {"masked": True}])
+def test_reply_without_weight_is_context_only(flag):
+    messages = chat({"messages": [ASK, {**REPLY, **flag}, ASK, REPLY]}).messages
+    assert [message.get("loss") for message in messages] == [None, False, None, None]
+
+
+def test_other_loss_weights_are_not_ignored():
+    with pytest.raises(RowError, match="`loss_weight` is"):
+        chat({"messages": [ASK, {**REPLY, "loss_weight": 0.5}]})
+    with pytest.raises(RowError, match="its own loss flag"):
+        chat({"messages": [ASK, say("assistant", [{"text": "pong", "weight": 0}])]})
+    with pytest.raises(UnwantedRowError, match="loss_weight"):
+        chat({"messages": [ASK, REPLY], "loss_weight": 0})
