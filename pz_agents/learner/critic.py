@@ -21,15 +21,23 @@ from pz_agents.config import Settings
 from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.learner.micro_batch import MicroBatch, at_mask, micro_batch
 from pz_agents.learner.policy import PolicyUpdater, RowUpdater, StepRows, group_numbers
-from pz_agents.models import check_model, find_recipe_model, is_hub_id, model_folder
+from pz_agents.models import check_model, find_recipe_model, is_hub_id, model_folder, starting_model
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models._trie_scores import read_body
 from pz_agents.models.chat.tokenizer import without_progress_bars
-from pz_agents.models.files.folders import has_weights
-from pz_agents.models.network.architecture import states_at
+from pz_agents.models.files.folders import is_adapter
+from pz_agents.models.network.architecture import states_at, vocabulary_of
 from pz_agents.models.protocol import Message, past_reply
 from pz_agents.models.transformers import Origin, TransformersModel
 from pz_agents.models.weights.adapters import add_adapter, merged_state
+from pz_agents.models.weights.classifiers import (
+    MAKE,
+    count_labels,
+    find_tokenizer_folder,
+    read_classifier,
+    refuse_headless,
+)
+from pz_agents.models.weights.loading import base_folder
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.training.weights_once import restore_saved
@@ -46,12 +54,6 @@ _TAKES = {
 }
 
 _ALSO = "or such a model of the Hugging Face hub (ORG/NAME)"
-
-_MAKE = (
-    "To make one, train AutoModelForSequenceClassification.from_pretrained(FOLDER, num_labels=1) "
-    "on what replies are worth, and save_pretrained it together with its tokenizer"
-)
-
 
 GOES_ON = ("turns", "tokens", "time")
 """Limits after which an episode could have gone on; being cut for what was said is an end."""
@@ -96,11 +98,13 @@ class Critic(RowUpdater):
             "policy_update_steps": options.critic_update_steps,
         }
         module = value_network(policy.network, options.critic_model)
-        if not settings.sharded:
-            module.to(policy.network.device)
         self.origin = policy.origin
         if options.critic_model:
-            self.origin = Origin(classifier_folder(options.critic_model, "critic_model"))
+            folder = classifier_folder(options.critic_model, "critic_model")
+            _fit_vocabulary(module, folder, policy)
+            self.origin = Origin(base_folder(folder))
+        if not settings.sharded:
+            module.to(policy.network.device)
         self._networks = [module.base_model]
         super().__init__(module, settings.model_copy(update=changes), shards)
 
@@ -273,7 +277,7 @@ def value_network(policy: Any, folder: str) -> Any:
     from transformers import AutoModelForSequenceClassification
 
     if folder:
-        return classifier(classifier_folder(folder, "critic_model"))
+        return _read_critic(classifier_folder(folder, "critic_model"))
     config = type(policy.config).from_dict(policy.config.to_dict())
     config.num_labels = 1
     try:
@@ -288,6 +292,50 @@ def value_network(policy: Any, folder: str) -> Any:
     module.base_model.load_state_dict(policy.base_model.state_dict())
     torch.nn.init.zeros_(module.score.weight)
     return module.eval()
+
+
+def _read_critic(folder: Path) -> Any:
+    """Return the classifier in ``folder``, with any adapter merged into it."""
+    if is_adapter(folder) and not count_labels(folder):
+        folder = Path(starting_model(str(folder)))
+    module = read_classifier(folder)
+    if not hasattr(module, "score"):
+        raise WrongModelError(
+            f"{folder} holds an encoder ({type(module).__name__}), which cannot value each token "
+            f"of a reply. `critic_model` takes {_TAKES['critic_model']} made of one"
+        )
+    if is_adapter(folder):
+        state, size = merged_state(module), vocabulary_of(module)
+        module = read_classifier(base_folder(folder))
+        module.resize_token_embeddings(size, mean_resizing=False)
+        module.load_state_dict(state)
+    return module
+
+
+def _fit_vocabulary(module: Any, folder: Path, policy: TransformersModel) -> None:
+    """Give a critic embeddings for the policy's added tokens; each begins as the mean of the rest.
+
+    Raises:
+        WrongModelError: the critic has another tokenizer, so the policy's ids mean other words.
+    """
+    from transformers import AutoTokenizer
+
+    tokenizer, size = policy.chat_tokenizer.tokenizer, vocabulary_of(module)
+    words = tokenizer.get_vocab().items() - tokenizer.get_added_vocab().items()
+    source = find_tokenizer_folder(folder)
+    is_shared = all(number < size for _, number in words)
+    if is_shared and source is not None:
+        own: Any = AutoTokenizer.from_pretrained(source)
+        is_shared = words <= own.get_vocab().items()
+    if not is_shared:
+        raise WrongModelError(
+            f"`critic_model` {folder} has another vocabulary ({size:,} tokens) than the policy "
+            f"{policy.name} ({policy.vocabulary:,}), whose token ids it must read. Take a model "
+            "with the policy's tokenizer, or leave `critic_model` out"
+        )
+    if size < policy.vocabulary:
+        rows = module.resize_token_embeddings(policy.vocabulary, mean_resizing=False).weight.data
+        rows[size:] = rows[:size].mean(0)
 
 
 def classifier_folder(
@@ -306,84 +354,24 @@ def classifier_folder(
     if is_policy and setting == "critic_model":
         return model_folder(spec)
     if is_policy:
-        raise WrongModelError(f"`{spec}` is a language model and gives no score. {takes}. {_MAKE}")
-    if not is_hub_id(spec) and not (Path(spec).expanduser() / "config.json").is_file():
-        made = f" {_MAKE}" if setting == "reward_model" else ""
+        raise WrongModelError(f"`{spec}` is a language model and gives no score. {takes}. {MAKE}")
+    if not is_hub_id(spec) and not Path(spec).expanduser().is_dir():
+        made = f" {MAKE}" if setting == "reward_model" else ""
         raise WrongModelError(f"No model `{spec}` (no {spec}/config.json). {takes}.{made}")
     folder = model_folder(spec) if weights else check_model(spec)
+    base = base_folder(folder, weights=False)
     try:
-        kind = type(AutoConfig.from_pretrained(folder, local_files_only=True))
+        kind = type(AutoConfig.from_pretrained(base, local_files_only=True))
     except (OSError, ValueError) as error:
         raise WrongModelError(f"{folder} holds no model: {error}. {takes}") from error
     if kind not in MODEL_FOR_SEQUENCE_CLASSIFICATION_MAPPING:
         raise WrongModelError(f"transformers has no sequence classifier for {folder}. {takes}")
     if setting == "reward_model":
-        labels = _head_labels(folder) if has_weights(folder) else None
+        labels = count_labels(folder)
         if labels == 0:
-            raise _headless(folder)
+            raise refuse_headless(folder)
         if labels not in (None, 1):
             raise WrongModelError(f"{folder} gives {labels} scores, not one. {takes}")
-        if not any(folder.glob("tokenizer*")) and not any(folder.glob("vocab*")):
-            # transformers would make an empty one for it.
-            raise WrongModelError(
-                f"{folder} holds no tokenizer to read conversations with. {_MAKE}"
-            )
+        if find_tokenizer_folder(folder) is None:  # transformers would make an empty one
+            raise WrongModelError(f"{folder} holds no tokenizer to read conversations with. {MAKE}")
     return folder
-
-
-def _head_labels(folder: Path) -> int | None:
-    """Return how many scores the head in ``folder`` gives, 0 without one; None: not to be seen."""
-    from safetensors import safe_open
-
-    files = sorted(folder.glob("*.safetensors"))
-    for file in files:
-        with safe_open(file, "pt") as tensors:
-            if "score.weight" in set(tensors.keys()):
-                return int(tensors.get_slice("score.weight").get_shape()[0])
-    return 0 if files else None
-
-
-def _headless(folder: Path) -> WrongModelError:
-    return WrongModelError(
-        f"{folder} has no head that gives a score (its file lacks score.weight): it is a language "
-        f"model and no reward model. {_MAKE}"
-    )
-
-
-def classifier(folder: Path, *, needs_head: bool = False) -> Any:
-    """Return the one-label classifier in ``folder``, in float32; a missing head is zeros.
-
-    Args:
-        folder: what ``save_pretrained`` wrote.
-        needs_head: refuse a model without a head, such as a causal language model.
-
-    Raises:
-        WrongModelError: there is no such model.
-    """
-    from transformers import AutoModelForSequenceClassification
-    from transformers.utils import logging
-
-    before = logging.get_verbosity()
-    logging.set_verbosity_error()
-    try:
-        module, loading = AutoModelForSequenceClassification.from_pretrained(
-            folder,
-            num_labels=1,
-            dtype=torch.float32,
-            output_loading_info=True,
-            local_files_only=True,
-            use_kernels=False,
-        )
-    except (OSError, ValueError, RuntimeError) as error:
-        raise WrongModelError(
-            f"{folder} holds no model with one value a sequence (a transformers sequence "
-            f"classifier with num_labels 1): {error}"
-        ) from error
-    finally:
-        logging.set_verbosity(before)
-    headless = any(name.startswith("score") for name in loading["missing_keys"])
-    if headless and needs_head:
-        raise _headless(folder)
-    if headless:
-        torch.nn.init.zeros_(module.score.weight)
-    return module.eval()

@@ -30,6 +30,7 @@ from pz_agents.algorithms import Algorithm, name_algorithm
 from pz_agents.config.keys import keys_of_command
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.checks import check
+from pz_agents.llm_rl.fresh_start import find_lessons
 from pz_agents.llm_rl.layout import remove_layout
 from pz_agents.llm_rl.models import load_models
 from pz_agents.llm_rl.modes import BENCH_EPISODES, train_both
@@ -37,6 +38,7 @@ from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_f
 from pz_agents.models.weights.quantized import import_bitsandbytes
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.settings import resolve
+from pz_agents.training.base_model import find_untrained_end
 from pz_agents.training.checkpoint import last_step, steps_in, write_folder
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.settings import TrainSettings
@@ -104,6 +106,12 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         if chosen.backend != "pz":
             raise ConfigError("EpisodeTrainer has pz's learner; for `backend`, use pz_agents.train")
         check(chosen, plays=chosen.runtime == "local")
+        is_new = not last_step(Path(args.output_dir))
+        if is_new and (row := find_untrained_end(chosen.model, find_lessons(chosen))):
+            raise ConfigError(
+                f"An adapter cannot learn to end a turn: {name} has not learned `{row.name}`. Use "
+                "pz_agents.train, which gives that token a row of its own, or train all weights"
+            )
         with keys_of_command(given):
             self._load(chosen, Path(args.output_dir), args, callbacks)
 

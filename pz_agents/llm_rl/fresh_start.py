@@ -9,10 +9,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.models._recipes import FRESH, find_recipe_model, is_fresh
 from pz_agents.training import checkpoint
-from pz_agents.training.base_model import keep_base_model
+from pz_agents.training.base_model import Lessons, keep_base_model
 from pz_agents.training.settings import TrainSettings
 from pz_envs._caching import build_once
 
@@ -20,9 +21,10 @@ from pz_envs._caching import build_once
 def resolve_fresh_model(settings: TrainSettings, run: Path) -> TrainSettings:
     """Return ``settings`` with the folder of the run's own model as `model`, if it has one.
 
-    That is a fresh model, or the base of an adapter that begins with another run's model.
+    That is a fresh model, or an adapter's base; see ``keep_base_model``.
     """
-    if settings.lora_rank and (kept := keep_base_model(settings.model, run)) != settings.model:
+    lessons = find_lessons(settings)
+    if lessons and (kept := keep_base_model(settings.model, run, lessons)) != settings.model:
         return settings.model_copy(update={"model": kept})
     if not is_fresh(settings.model) or settings.datasets:
         return settings
@@ -31,6 +33,15 @@ def resolve_fresh_model(settings: TrainSettings, run: Path) -> TrainSettings:
     games = list_environments(settings)
     build_once(folder, Path.is_dir, partial(model.make_for, games=games, seed=settings.seed))
     return settings.model_copy(update={"model": f"{folder}{settings.model.removeprefix(FRESH)}"})
+
+
+def find_lessons(settings: TrainSettings) -> Lessons | None:
+    """Return what the run's adapter learns from; None if it trains none."""
+    if not settings.lora_rank:
+        return None
+    name = settings.algorithm
+    is_on_policy = name in ALGORITHMS and name != "distill" and not imitates(name)
+    return "own_replies" if is_on_policy else "any_replies"
 
 
 def drop_unused_fresh_model(run: Path) -> None:

@@ -18,16 +18,17 @@ from typing import Any
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from torch.nn.utils.rnn import pad_sequence
 
 from pz_agents._event_loop import wait_for
 from pz_agents.errors import AgentError
 from pz_agents.learner.batching import micro_batches
-from pz_agents.learner.critic import classifier, classifier_folder
-from pz_agents.learner.micro_batch import side_by_side
+from pz_agents.learner.critic import classifier_folder
 from pz_agents.models.chat.tokenizer import ChatTemplate
-from pz_agents.models.network.architecture import context_of
+from pz_agents.models.network.architecture import context_of, vocabulary_of
 from pz_agents.models.protocol import ChatModel, Message
 from pz_agents.models.transformers import TransformersModel, choose_device
+from pz_agents.models.weights.classifiers import find_tokenizer_folder, read_classifier
 from pz_agents.sdk.recording import all_samples
 from pz_agents.sdk.tools import ENVIRONMENT
 from pz_agents.training.settings import TrainSettings
@@ -153,8 +154,10 @@ class RewardModel:
     def __init__(self, folder: Path, device: torch.device, budget: int = 8192) -> None:
         from transformers import AutoTokenizer
 
-        self.network = classifier(folder, needs_head=True).to(device).requires_grad_(False)
-        self._tokenizer: Any = AutoTokenizer.from_pretrained(folder, local_files_only=True)
+        self.network = read_classifier(folder, needs_head=True).to(device).requires_grad_(False)
+        self.network.config.use_cache = False
+        source = find_tokenizer_folder(folder) or folder
+        self._tokenizer: Any = AutoTokenizer.from_pretrained(source, local_files_only=True)
         has_template = bool(self._tokenizer.chat_template)
         self._template = ChatTemplate(self._tokenizer, str(folder)) if has_template else None
         self._device = device
@@ -163,15 +166,21 @@ class RewardModel:
 
     @torch.no_grad()
     def scores(self, talks: Sequence[Sequence[Message]]) -> list[float]:
-        """Return the score at each conversation's last token; what is too long loses its start."""
-        rows = [self._ids(talk)[-self._longest :] for talk in talks]
+        """Return transformers' score of each conversation; what is too long loses its start.
+
+        A decoder is read at the last token that is no padding, which may precede its end token.
+        """
+        rows = [torch.from_numpy(self._ids(talk)[-self._longest :]) for talk in talks]
         scores = [0.0] * len(rows)
-        for part in micro_batches([len(row) for row in rows], self._budget):
-            ids = side_by_side([rows[index] for index in part]).to(self._device)
-            body = self.network.base_model(input_ids=ids, use_cache=False)
-            lasts = torch.tensor([len(rows[index]) - 1 for index in part], device=self._device)
-            states = body.last_hidden_state[torch.arange(len(part), device=self._device), lasts]
-            values = self.network.score(states).float().squeeze(-1)
+        padding = self.network.config.get_text_config().pad_token_id
+        can_pad = padding is not None and 0 <= padding < vocabulary_of(self.network)
+        parts = micro_batches([len(row) for row in rows], self._budget)
+        for part in parts if can_pad else np.arange(len(rows))[:, None]:
+            chosen = [rows[index] for index in part]
+            ids = pad_sequence(chosen, batch_first=True, padding_value=padding or 0)
+            mask = pad_sequence([*map(torch.ones_like, chosen)], batch_first=True)
+            output = self.network(ids.to(self._device), attention_mask=mask.to(self._device))
+            values = output.logits.float().squeeze(-1)
             for index, score in zip(part, values.tolist(), strict=True):
                 scores[index] = score
         return scores

@@ -10,6 +10,7 @@ from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models._recipes import find_recipe_model
 from pz_agents.models.chat.template_arguments import separate_options, split_arguments
 from pz_agents.models.files.commits import HUB_SPEC, HubModel
+from pz_agents.models.files.contents import find_model
 from pz_agents.models.files.folders import (
     bundled_name,
     find_policy,
@@ -172,13 +173,14 @@ def find_folder(spec: str, *, weights: bool = True, download: bool = True) -> Pa
             return gguf.smollm2_folder(weights=weights, download=download)
         return gguf.convert_gguf(Path(spec).expanduser())
     if is_hub_id(spec):
-        return hub_folder(HubModel.parse(spec), weights=weights, download=download)
+        return find_model(hub_folder(HubModel.parse(spec), weights=weights, download=download))
     folder = Path(spec).expanduser()
     # An adapter may name its base by a folder in a hub cache, perhaps that of another machine.
     if (model := parse_snapshot(folder)) and not (has_weights if weights else has_config)(folder):
-        return hub_folder(model, weights=weights, download=download)
+        return find_model(hub_folder(model, weights=weights, download=download))
     if is_run(folder):
         return find_policy(folder)
+    folder = find_model(folder)
     if not has_config(folder):
         raise WrongModelError(
             f"No model `{spec}`.{did_you_mean(spec, NAMED)} {_ALLOWED}"

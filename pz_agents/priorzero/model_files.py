@@ -33,17 +33,20 @@ def copy_policy(newest: Path, target: Path) -> None:
         shutil.copytree(language, target / FOLDER, dirs_exist_ok=True)
 
 
-def first_model(model: str, start: Path | None, folder: Path, *, resumed: bool) -> str:
+def first_model(
+    model: str, start: Path | None, folder: Path, *, resumed: bool, has_adapter: bool
+) -> str:
     """Return the model that a run begins with, for ``load_model``.
 
     It is the one beside the policy ``start``, or else ``model``. Of an adapter the run's ``folder``
     gets the whole weights, for a new adapter to belong to; a ``resumed`` run has them already.
+    ``has_adapter`` says that the run trains one.
     """
     from pz_agents.models.transformers import TransformersModel
 
     source = trained_model(start) if start else None
     if source is None or not (source / ADAPTER_CONFIG).is_file():
-        return keep_base_model(str(source or model), folder)
+        return keep_base_model(str(source or model), folder, "any_replies" if has_adapter else None)
     merged = folder / _MERGED
     if not resumed:
         whole = open_model(model)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.migrate import upgrade_updater_state
+from pz_agents.models.files.adapter_base import check_base
 from pz_envs.errors import DataError
 
 _IN_MODEL = "in the model's folder"
@@ -27,7 +28,9 @@ def restore_saved(state: Mapping[str, Any], module: Any, model: Path) -> Mapping
 
     Raises:
         DataError: the folder ``model`` lacks one of them, or holds another model.
+        WrongModelError: it holds an adapter of other weights than ``module`` has loaded.
     """
+    check_base(model, Path(getattr(module, "name_or_path", "")))
     if "trained" not in state:
         shapes = {name: p.shape for name, p in module.named_parameters() if p.requires_grad}
         try:

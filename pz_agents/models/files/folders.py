@@ -17,6 +17,9 @@ from pz_envs._records.splits import warn_once
 ADAPTER_CONFIG = "adapter_config.json"
 """The file that tells an adapter's folder from a whole model's."""
 
+VERL_ADAPTER = "lora_adapter"
+"""The subfolder in which verl's model merger puts an adapter, beside the unchanged weights."""
+
 FORMAT_FILE = "pz_format.json"
 """Holds the format version of a converted model in pz's cache; it is no part of the model."""
 
@@ -91,6 +94,17 @@ def has_weights(folder: Path) -> bool:
         return any(any(folder.glob(name)) for name in ("*.safetensors", "*model*.bin"))
     shards = (set(read_config(index).get("weight_map", {}).values()) for index in indexes)
     return any(all((folder / name).is_file() for name in names) for names in shards)
+
+
+def list_weight_files(folder: Path) -> list[Path]:
+    """Return the files in ``folder`` from which transformers reads a whole model's weights."""
+    for name in ("model.safetensors", "pytorch_model.bin"):
+        if (folder / name).is_file():
+            return [folder / name]
+        if (index := folder / f"{name}.index.json").is_file():
+            shards = sorted(set(read_config(index).get("weight_map", {}).values()))
+            return [folder / shard for shard in shards if (folder / shard).is_file()]
+    return []
 
 
 def is_run(folder: Path) -> bool:

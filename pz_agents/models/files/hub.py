@@ -24,6 +24,7 @@ from pz_agents.errors import WrongModelError
 from pz_agents.models.files.commits import HubModel, find_commit, repository_folder
 from pz_agents.models.files.folders import (
     ADAPTER_CONFIG,
+    VERL_ADAPTER,
     has_config,
     has_tokenizer,
     has_weights,
@@ -40,6 +41,7 @@ _SMALL_FILES = (
     *("*config.json", "tokenizer*.json", "special_tokens_map.json", "added_tokens.json"),
     *("vocab.*", "merges.txt", "bpe.codes", "*.model", "*.tiktoken", "tekken.json"),
     *("chat_template.*", f"{_TEMPLATES}/*.jinja", "pz_*.json", "trained_tasks.json"),
+    f"{VERL_ADAPTER}/adapter_model.*",
 )
 _WEIGHT_FILES = (
     *("adapter_model.safetensors", "adapter_model.bin"),
@@ -248,14 +250,15 @@ def _fetch(name: str, revision: str | None, files: Iterable[str], *, bars: bool 
 
 
 def _list_files(name: str, revision: str) -> dict[str, int]:
-    """Return the bytes of each file in a model's top folder, and of its further templates."""
+    """Return the bytes of each file in a model's top folder, its templates and its adapter."""
     from huggingface_hub import HfApi
     from huggingface_hub.hf_api import RepoFile
 
     return {
         entry.path: entry.size
         for entry in HfApi().list_repo_tree(name, revision=revision, recursive=True)
-        if isinstance(entry, RepoFile) and os.path.dirname(entry.path) in ("", _TEMPLATES)
+        if isinstance(entry, RepoFile)
+        and os.path.dirname(entry.path) in ("", _TEMPLATES, VERL_ADAPTER)
     }
 
 

@@ -21,12 +21,13 @@ from transformers.utils import (
 )
 
 from pz_agents.models.chat.template_arguments import ARGUMENTS_FILE, dump_arguments
-from pz_agents.models.files.adapter_base import make_portable
+from pz_agents.models.files.adapter_base import BASE_FILE, hash_model, make_portable
 from pz_agents.models.files.commits import COMMITS_FILE
 from pz_agents.models.files.folders import (
     ADAPTER_CONFIG,
     FORMAT_FILE,
     has_tokenizer,
+    list_weight_files,
 )
 from pz_agents.models.files.four_bit import write_4bit_mark
 
@@ -78,11 +79,13 @@ class Origin:
             str(path.relative_to(folder)): path.read_bytes()
             for path in paths
             if path.is_file()
-            and path.name not in (ADAPTER_CONFIG, FORMAT_FILE, COMMITS_FILE)
+            and path.name not in (ADAPTER_CONFIG, BASE_FILE, FORMAT_FILE, COMMITS_FILE)
             and not path.name.endswith(_WEIGHTS)
             and path.stat().st_size <= _LARGEST
         }
         self._config: bytes = self._files.pop(CONFIG_NAME, b"{}")
+        self._folder, self._versions = folder.resolve(), _list_versions(folder)
+        self._hashes: dict[Path, str] = {}
         self._types: dict[str, torch.dtype] = {}
         self._starts: dict[str, Tensor] = {}
         for file in folder.glob("*.safetensors"):
@@ -151,7 +154,8 @@ class Origin:
             text = self._config_for(config.read_bytes(), usual)
             config.write_bytes(text if rounds else _name_float32(text))
         elif (folder / ADAPTER_CONFIG).is_file():
-            make_portable(folder, "CAUSAL_LM" if network.can_generate() else "SEQ_CLS")
+            task_type = "CAUSAL_LM" if network.can_generate() else "SEQ_CLS"
+            make_portable(folder, task_type, self._hash_base)
             if getattr(network, "is_loaded_in_4bit", False):
                 write_4bit_mark(folder)
         for file in files if rounds else ():
@@ -171,6 +175,13 @@ class Origin:
     def save_without_weights(self, folder: Path) -> None:
         """Write a whole model's configuration, tokenizer and other files."""
         _write_files(folder, {**self._files, CONFIG_NAME: self._config})
+
+    def _hash_base(self, base: Path) -> str:
+        """Return the hash that ``base`` had when it was loaded; empty if it has changed unseen."""
+        if base not in self._hashes:
+            is_same = base != self._folder or _list_versions(base) == self._versions
+            self._hashes[base] = hash_model(base) if is_same else ""
+        return self._hashes[base]
 
     @property
     def _is_tied(self) -> bool:
@@ -236,6 +247,10 @@ class Origin:
         beside = file.with_suffix(".new")
         save_file(tensors, beside, {"format": "pt"})
         os.replace(beside, file)
+
+
+def _list_versions(folder: Path) -> list[int]:
+    return [file.stat().st_mtime_ns for file in list_weight_files(folder)]
 
 
 def _round(tensor: Tensor, dtype: torch.dtype | None, rng: torch.Generator | None) -> Tensor:

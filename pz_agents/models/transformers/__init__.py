@@ -23,7 +23,8 @@ from pz_agents.models._choices import Constraint, allowed_next
 from pz_agents.models._cpu.half_precision import HalfProducts
 from pz_agents.models._scoring import PREFIX_BYTES, ScoreRequest
 from pz_agents.models.chat.tokenizer import without_progress_bars
-from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
+from pz_agents.models.files.contents import find_model
+from pz_agents.models.files.folders import folder_label, has_config
 from pz_agents.models.files.origin import Origin as Origin
 from pz_agents.models.hidden_states import HiddenStates
 from pz_agents.models.network.architecture import (
@@ -146,7 +147,7 @@ class TransformersModel(ConstrainingModel):
         template_arguments: Mapping[str, Any] | None = None,
         load_in_4bit: bool = False,
     ) -> None:
-        folder = Path(folder)
+        folder = find_model(Path(folder))
         target = choose_device(folder, device)
         disable_cudnn_attention(target)
         self._device = torch.device("cpu") if device == HOST else target
@@ -263,12 +264,13 @@ class TransformersModel(ConstrainingModel):
         An adapter is added to the weights it belongs to, unless this model carries one as well.
         A 4-bit model takes only adapters, and keeps them apart.
         """
-        if not any((Path(source) / name).is_file() for name in ("config.json", ADAPTER_CONFIG)):
+        source = find_model(Path(source))
+        if not has_config(source):
             raise ModelError(f"No weights in {source}: save_pretrained writes config.json there")
         if not self.is_mapped and has_4bit_layers(self.network):
-            load_adapter(self.network, Path(source))
+            load_adapter(self.network, source)
             return self._advance_version()
-        network = read_network(Path(source), self._dtype)
+        network = read_network(source, self._dtype)
         if self._mapped is not None:
             self._mapped.ignore_changes()
         if has_4bit_layers(network):

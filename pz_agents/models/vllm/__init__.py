@@ -37,7 +37,8 @@ from pz_agents.errors import EngineMissing, EngineStartError, ModelError, WrongM
 from pz_agents.models import merge_adapter, model_folder, name_model, open_model, parse_name
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.template_arguments import split_arguments
-from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
+from pz_agents.models.files.contents import find_model
+from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label, has_config, is_adapter
 from pz_agents.models.files.four_bit import asks_for_4bit, has_4bit_mark
 from pz_agents.models.network.architecture import context_of, kv_bytes_per_token
 from pz_agents.models.protocol import (
@@ -168,6 +169,7 @@ class VllmModel(ConstrainingModel):
         name: str | None = None,
         template_arguments: Mapping[str, Any] | None = None,
     ) -> None:
+        folder = find_model(folder)
         if asks_for_4bit(template_arguments or {}) or has_4bit_mark(folder):
             raise WrongModelError(
                 f"{name or folder} is loaded in 4 bits, which pz does not do with vLLM. Leave "
@@ -176,7 +178,7 @@ class VllmModel(ConstrainingModel):
         chat = read_tokenizer(folder, template_arguments)
         name = name or folder_label(folder.resolve())
         rank = _served_rank(folder)
-        if (folder / ADAPTER_CONFIG).is_file() and not rank:
+        if is_adapter(folder) and not rank:
             folder = merge_adapter(folder)
         base = base_folder(folder)
         self._base: Path | None = base.resolve()  # None once other weights have replaced these
@@ -236,9 +238,8 @@ class VllmModel(ConstrainingModel):
         for its rank. Any other adapter is added to the weights that it belongs to. Nothing has
         changed when the folder cannot be read or is of another architecture.
         """
-        source = Path(source)
-        is_adapter = (source / ADAPTER_CONFIG).is_file()
-        if not is_adapter and not (source / "config.json").is_file():
+        source = find_model(Path(source))
+        if not has_config(source):
             raise ModelError(f"No weights in {source}: save_pretrained writes config.json there")
         fits = 0 < _served_rank(source) <= self._max_rank
         if fits and base_folder(source).resolve() == self._base:
@@ -536,7 +537,7 @@ def _ends(folder: Path) -> list[int]:
 
 def _served_rank(folder: Path) -> int:
     """Return the rank of an adapter that vLLM can serve as one; 0 for any other folder."""
-    if not (folder / ADAPTER_CONFIG).is_file() or not is_plain_lora(folder):
+    if not is_adapter(folder) or not is_plain_lora(folder):
         return 0
     config = json.loads((folder / ADAPTER_CONFIG).read_text("utf-8"))
     # vLLM scales every layer by the same alpha / r.

@@ -9,7 +9,7 @@ from pz_agents.models._specs import model_folder
 from pz_agents.models.chat.template_arguments import read_arguments, split_arguments
 from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.files import four_bit
-from pz_agents.models.files.adapter_base import read_base
+from pz_agents.models.files.adapter_base import check_base, read_base
 from pz_agents.models.files.folders import ADAPTER_CONFIG, has_tokenizer, is_adapter
 
 
@@ -57,7 +57,7 @@ def base_folder(folder: Path, *, weights: bool = True) -> Path:
         weights: False downloads no weights.
 
     Raises:
-        WrongModelError: the adapter names no model, or one that cannot be had.
+        WrongModelError: the adapter names no model, or one that is missing or has changed.
     """
     if not is_adapter(folder):
         return folder
@@ -67,9 +67,12 @@ def base_folder(folder: Path, *, weights: bool = True) -> Path:
             f"{folder / ADAPTER_CONFIG} names no model. Set `base_model_name_or_path` there"
         )
     try:
-        return model_folder(base, weights=weights)
+        source = model_folder(base, weights=weights)
     except WrongModelError as error:
         raise WrongModelError(
             f"The adapter in {folder} belongs to `{base}` (`base_model_name_or_path` in "
             f"{ADAPTER_CONFIG}). {error}"
         ) from error
+    if weights:
+        check_base(folder, source)
+    return source

@@ -2,7 +2,8 @@
 
 transformers loads plain LoRA. It loads some other adapters wrongly or not at all (DoRA, added
 tokens, initialisations that change the base), so peft itself loads all others. An adapter that
-works only through peft's wrapper around the network is refused.
+works only through peft's wrapper around the network is refused, and so is a folder with
+tensors that would be left out.
 """
 
 import re
@@ -16,10 +17,17 @@ from transformers import AutoConfig, AutoModelForCausalLM
 
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.tokenizer import without_progress_bars
-from pz_agents.models.files.folders import ADAPTER_CONFIG, bundled_name, is_adapter, read_config
+from pz_agents.models.files.contents import find_model
+from pz_agents.models.files.folders import (
+    ADAPTER_CONFIG,
+    bundled_name,
+    is_adapter,
+    list_weight_files,
+    read_config,
+)
 from pz_agents.models.files.four_bit import ARGUMENT, has_4bit_mark, is_4bit_config
 from pz_agents.models.network.architecture import FAILURES, vocabulary_of
-from pz_agents.models.weights.adapters import check_state, has_adapter, import_peft
+from pz_agents.models.weights.adapters import check_state, has_adapter, import_peft, merged_state
 from pz_agents.models.weights.loading import base_folder
 from pz_agents.models.weights.quantized import (
     has_4bit_layers,
@@ -27,11 +35,15 @@ from pz_agents.models.weights.quantized import (
     make_4bit_config,
     prepare_4bit_network,
 )
+from pz_agents.models.weights.unused import check_unused, holds_state
 
 TAKES = "Use a causal language model: one that save_pretrained wrote as AutoModelForCausalLM"
 """The advice at the end of an error about a folder's weights."""
 
 _PLAIN_TENSOR = re.compile(r"(?!.*(?:lm_head|embed_out)\.).*\.lora_[AB]\.weight")
+_UNUSED_KEY = r"unexpected adapter keys: .*'(?![^']*\.(?:modules_to_save|original_module)\.)\w"
+"""In peft's warning; it also lists the second names under which it has saved resized embeddings."""
+
 _NEEDS_WRAPPER = ("XLORA", "POLY", "ADAPTION_PROMPT")
 
 
@@ -54,7 +66,7 @@ def read_network(
         ConfigError: it needs peft or bitsandbytes, which is not installed.
         ModelError: the folder holds no causal language model, or an adapter that pz cannot use.
     """
-    folder = folder.resolve()
+    folder = find_model(folder).resolve()
     if is_adapter(folder):
         import_peft()
     base = base_folder(folder)
@@ -70,7 +82,27 @@ def read_network(
     if is_plain_lora(folder) and is_in_place and not load_in_4bit:
         return _read_with_transformers(folder, dtype).to(device)
     network = read_network(base, dtype, device, load_in_4bit=load_in_4bit)
-    return _add_with_peft(network, folder)
+    return add_saved_adapter(network, folder)
+
+
+def add_saved_adapter(network: Any, folder: Path) -> Any:
+    """Return ``network`` with the adapter in ``folder``, as peft would run it.
+
+    Whole weights beside the adapter must be needless: those of its base, or its own merge.
+
+    Raises:
+        ModelError: they are neither, or peft cannot load the adapter.
+    """
+    is_clear = not list_weight_files(folder) or has_4bit_layers(network)
+    is_clear = is_clear or holds_state(folder, network.state_dict())
+    network = _add_with_peft(network, folder)
+    if not (is_clear or holds_state(folder, merged_state(network))):
+        whole = list_weight_files(folder)[0].resolve()
+        raise ModelError(
+            f"{whole.parent} holds an adapter, and whole weights ({whole.name}) that are neither "
+            "its base nor its merge. So it is unclear which model is meant. Move one of them out"
+        )
+    return network
 
 
 def load_adapter(network: Any, folder: Path) -> None:
@@ -96,11 +128,13 @@ def load_adapter(network: Any, folder: Path) -> None:
 
 
 def is_plain_lora(folder: Path) -> bool:
-    """Return whether an adapter is only pairs of low-rank matrices, and none is on the head."""
+    """Return whether a folder has only pairs of low-rank matrices, and none is on the head."""
     config = read_config(folder / ADAPTER_CONFIG)
     extras = ("layer_replication", "alora_invocation_tokens", "use_dora", "modules_to_save")
     return (
         config.get("peft_type") == "LORA"
+        and not (folder / "config.json").is_file()  # transformers would load the weights beside it
+        and not list_weight_files(folder)
         and not any(config.get(name) for name in extras)
         and config.get("init_lora_weights", True) in (True, False, "gaussian")
         and all(map(_PLAIN_TENSOR.fullmatch, _adapter_shapes(folder)))
@@ -149,13 +183,12 @@ def _read_with_transformers(folder: Path, dtype: torch.dtype | None, **options: 
             f"{folder} lacks {len(missing)} of the weights of a {kind}, e.g. `{missing[0]}`; "
             f"they would be random. {TAKES}"
         )
+    check_unused(network, report["unexpected_keys"], folder)
     return network
 
 
 def _add_with_peft(network: Any, folder: Path) -> Any:
-    """Return ``network`` with the adapter in ``folder``, as peft would run it."""
     peft = import_peft()
-
     try:
         config = peft.PeftConfig.from_pretrained(str(folder))
         config.base_model_name_or_path = network.name_or_path  # peft would seek a name on the hub
@@ -169,7 +202,7 @@ def _add_with_peft(network: Any, folder: Path) -> Any:
             )
         with torch.random.fork_rng(devices=[]), warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            warnings.filterwarnings("error", ".*missing adapter keys")
+            warnings.filterwarnings("error", f".*(?:missing adapter keys|{_UNUSED_KEY})")
             _grow_vocabulary(network, _adapter_shapes(folder))
             peft.PeftModel.from_pretrained(network, str(folder), config=config, torch_device="cpu")
     except (*FAILURES, OSError, UserWarning, SafetensorError) as error:
@@ -197,12 +230,22 @@ def _adapter_shapes(folder: Path) -> dict[str, tuple[int, ...]]:
         ModelError: its weights are missing or cannot be read.
     """
     file = folder / "adapter_model.safetensors"
+    is_pickled = not file.is_file() and file.with_suffix(".bin").is_file()
+    return read_shapes(file.with_suffix(".bin") if is_pickled else file)
+
+
+def read_shapes(file: Path) -> dict[str, tuple[int, ...]]:
+    """Return the shape of each tensor in a safetensors or PyTorch file.
+
+    Raises:
+        ModelError: it is missing or cannot be read.
+    """
     try:
-        if not file.is_file() and file.with_suffix(".bin").is_file():
-            state = torch.load(file.with_suffix(".bin"), map_location="meta", weights_only=True)
+        if file.suffix == ".bin":
+            state = torch.load(file, map_location="meta", weights_only=True)
             return {name: tuple(tensor.shape) for name, tensor in state.items()}
         with safe_open(file, "pt") as tensors:
             names = tensors.keys()
             return {name: tuple(tensors.get_slice(name).get_shape()) for name in names}
     except (OSError, RuntimeError, SafetensorError) as error:
-        raise ModelError(f"The adapter's weights in {folder} cannot be read: {error}") from error
+        raise ModelError(f"The weights in {file} cannot be read: {error}") from error

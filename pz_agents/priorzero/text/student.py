@@ -146,7 +146,8 @@ class Student:
         start = find_start(settings)
         spec = settings.language.model
         source = starting_model(spec) if settings.trains_language else spec
-        source = first_model(source, start, folder, resumed=resumed is not None)
+        has_adapter = settings.trains_language and bool(settings.training().lora_rank)
+        source = first_model(source, start, folder, resumed=bool(resumed), has_adapter=has_adapter)
         self._inherited = trained_model(start) if start else None
         if settings.teaching.random_weights:
             if not resumed:

@@ -21,9 +21,10 @@ from transformers import AutoModelForCausalLM, AutoModelForSequenceClassificatio
 from pz_agents.algorithms import load_algorithm, ppo
 from pz_agents.algorithms.rows import rows_of
 from pz_agents.errors import ModelError
-from pz_agents.learner.critic import Critic, classifier
+from pz_agents.learner.critic import Critic
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models import load_model
+from pz_agents.models.weights.classifiers import read_classifier
 from pz_agents.rollout import ExperienceStore
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
@@ -138,7 +139,7 @@ def test_runs_with_other_settings_resume_exactly(micro, tmp_path, changes):
         assert lines[0]["kl"] == pytest.approx(0.0, abs=1e-4)  # the weights have not moved yet
         assert lines[-1]["kl"] != 0.0
     critic = checkpoint.newest(tmp_path / "cut" / "checkpoints") / "critic"
-    assert set(classifier(critic).state_dict()) == set(classifier(micro).state_dict())
+    assert set(read_classifier(critic).state_dict()) == set(read_classifier(micro).state_dict())
 
 
 # The critic by itself.
@@ -153,6 +154,30 @@ def critic_of(policy, **changes: Any) -> Critic:
     options = ppo.Options(**{"critic_learning_rate": 1e-2, "value_clip": None, **changes})
     rule = load_algorithm("ppo").critic
     return Critic(policy, settings("tiny"), options, rule)
+
+
+def test_critic_gets_the_policys_added_tokens_and_refuses_other_words(policy, tmp_path):
+    network = AutoModelForCausalLM.from_pretrained(policy.network.name_or_path)
+    network.resize_token_embeddings(policy.vocabulary + 8, mean_resizing=False)
+    network.save_pretrained(tmp_path)
+    policy.chat_tokenizer.tokenizer.save_pretrained(tmp_path)
+    larger = load_model(str(tmp_path))
+    critic = critic_of(larger, critic_model=policy.network.name_or_path)
+    assert critic.module.get_input_embeddings().num_embeddings == larger.vocabulary
+    with pytest.raises(ModelError, match=r"`critic_model` .* has another vocabulary"):
+        critic_of(load_model("mini-math"), critic_model="tiny")
+
+
+def test_critic_begins_from_a_reward_models_adapter(policy, tmp_path):
+    peft = pytest.importorskip("peft", reason="needs pz-agents[train]")
+    base = AutoModelForSequenceClassification.from_pretrained(
+        policy.network.name_or_path, num_labels=1
+    )
+    config = peft.LoraConfig(r=2, task_type="SEQ_CLS", init_lora_weights=False)
+    adapted = peft.get_peft_model(base, config)
+    adapted.save_pretrained(tmp_path)
+    critic = critic_of(policy, critic_model=str(tmp_path))
+    torch.testing.assert_close(critic.module.state_dict(), adapted.merge_and_unload().state_dict())
 
 
 def test_a_critic_begins_with_the_policys_body_and_worth_nothing(policy):
@@ -254,12 +279,12 @@ def test_a_critic_may_begin_from_a_folder_and_a_reward_model_needs_its_head(
 ):
     saved = checkpoint.newest(straight / "checkpoints") / "critic"
     critic = critic_of(policy, critic_model=str(saved))
-    assert torch.equal(weights(critic.module), weights(classifier(saved)))
-    assert not classifier(micro).score.weight.any()
+    assert torch.equal(weights(critic.module), weights(read_classifier(saved)))
+    assert not read_classifier(micro).score.weight.any()
     with pytest.raises(ModelError, match="no reward model"):
-        classifier(micro, needs_head=True)
+        read_classifier(micro, needs_head=True)
     with pytest.raises(ModelError, match="holds no model"):
-        classifier(tmp_path)
+        read_classifier(tmp_path)
 
 
 def test_an_episode_cut_short_is_valued_where_the_next_reply_would_begin(straight, policy):

@@ -17,11 +17,12 @@ from tiny_recipe import tiny_tokenizer
 from transformers import AutoModelForSequenceClassification
 
 from pz_agents.errors import AgentError, FailureBudgetError, ModelError, WrongModelError
-from pz_agents.learner.critic import classifier, value_network
+from pz_agents.learner.critic import value_network
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.reward_signs import RewardSigns
 from pz_agents.llm_rl.rewards import RewardModel, Rewards, call_rewards
 from pz_agents.models import load_model
+from pz_agents.models.weights.classifiers import read_classifier
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.user_functions import load_function
 from pz_agents.types import Sample, Step, Trajectory
@@ -239,12 +240,12 @@ def test_a_reward_model_must_have_a_head_with_one_score(policy, micro, judge, tm
     assert "Did you mean" not in told("tiny")
     assert "num_labels=1" in told("tiny")  # how to make one
     assert "no reward model" in told(micro)
-    module = classifier(judge)
+    module = read_classifier(judge)
     module.score = torch.nn.Linear(32, 3, bias=False)
     module.config.num_labels = 3
     module.save_pretrained(tmp_path)
     assert "gives 3 scores, not one" in told(tmp_path)
-    classifier(judge).save_pretrained(tmp_path)
+    read_classifier(judge).save_pretrained(tmp_path)
     assert "no tokenizer" in told(tmp_path)  # transformers would make an empty one
     check(settings(model=str(micro), reward_model=str(judge)), plays=False)
 

@@ -72,6 +72,19 @@ def test_first_use_downloads_only_what_is_loaded(hub, caplog):
     assert not hub.requests
 
 
+def test_adapter_of_a_verl_export_is_downloaded_with_it(hub, tmp_path):
+    model = load_model("tiny")
+    add_adapter(model.network, 2, seed=0)
+    model.save(tmp_path / "adapter")
+    config = json.loads((tmp_path / "adapter/adapter_config.json").read_text())
+    files = {
+        "adapter_config.json": json.dumps(config | {"base_model_name_or_path": None}).encode(),
+        "adapter_model.safetensors": (tmp_path / "adapter/adapter_model.safetensors").read_bytes(),
+    }
+    hub.publish(NAME, TINY | {f"lora_adapter/{name}": data for name, data in files.items()})
+    assert load_model(NAME).network.peft_config["default"].r == 2
+
+
 def test_cut_download_fetches_the_rest_next_time(hub):
     index = json.dumps({"weight_map": {"a": "1.safetensors", "b": "2.safetensors"}}).encode()
     shards = {f"{WEIGHTS}.index.json": index, "1.safetensors": b"one", "2.safetensors": b"two"}
