@@ -55,7 +55,7 @@ def test_adapter_on_a_base_model_learns_to_end_its_reply(tmp_path, no_plots, row
     (tmp_path / "chats.jsonl").write_text("\n".join(map(json.dumps, chats)))
     settings = {"algorithm": "sft", "datasets": [{"path": str(tmp_path / "chats.jsonl")}]}
     settings |= {"model": base, "lora_rank": 16, "groups_per_step": 8, "learning_rate": 2e-3}
-    pz_agents.train(**settings, steps=30, out=run)
+    pz_agents.train(**settings, steps=40, out=run)
     model = load_model(str(run))
     requests = [GenerateRequest(model.render([ask(500 + n)]), 8, seed=n) for n in range(16)]
     expected = [*model.encode("42"), model.end_of_turn_id]
@@ -104,3 +104,29 @@ def test_run_does_not_resume_on_another_base(tmp_path, no_plots):
     transformers.AutoModelForCausalLM.from_config(config).save_pretrained(tmp_path / "base")
     with pytest.raises(WrongModelError, match="was trained on other weights"):
         pz_agents.train(**settings, steps=2)
+
+
+@pytest.mark.parametrize(
+    ("argument", "changes"),
+    [
+        ("", {"engines": 1}),
+        ("", {"backend": "trl"}),
+        ("?load_in_4bit=true", {}),
+    ],
+)
+def test_every_backend_trains_and_resumes_on_the_copy(tmp_path, no_plots, argument, changes):
+    if argument:
+        pytest.importorskip("bitsandbytes", reason="needs pz-agents[qlora]")
+    base, run = make_base(tmp_path / "base", has_other_end=False), tmp_path / "run"
+    settings = {"algorithm": "grpo", "env": "pz/Math-v0", "preset": "smoke", "lora_rank": 2}
+    for steps in (1, 2):
+        pz_agents.train(**settings, **changes, model=base + argument, steps=steps, out=run)
+    assert read_base(run / "policy") == str(run / "base-model")
+    rows = load_model(str(run)).network.lm_head.weight
+    assert not rows[-1].equal(rows[-2])
+
+
+def test_priorzero_trains_its_adapter_on_the_copy(tmp_path, no_plots):
+    settings = {"algorithm": "priorzero", "env": "pz/NumberLine-v0", "preset": "smoke,lora"}
+    pz_agents.train(**settings, model=make_base(tmp_path / "base"), out=tmp_path / "run")
+    assert read_base(tmp_path / "run/policy/language") == str(tmp_path / "run/base-model")
