@@ -21,7 +21,6 @@ FIRST = 1
 """The revision of whatever ``REVISIONS`` does not list."""
 
 GAME, GRADING, AGENT, ALGORITHM = "game", "grading", "agent", "algorithm"
-CONTROL = "control for attempts"
 
 FILES = "files"
 """Stands for the family where the questions are those of a user's file."""
@@ -31,7 +30,6 @@ REVISIONS: Mapping[str, dict[str, int]] = {
     GRADING: {FILES: 2},  # by family, for corrections that `pz-bench regrade` can apply
     AGENT: {"reflexion": 2},  # by the name of the agent, or of the method whose policy plays
     ALGORITHM: {},  # by the name of the training algorithm
-    CONTROL: {"": 2},  # one for all cells with several attempts
 }
 
 
@@ -48,9 +46,6 @@ def list_revisions(spec: Spec) -> dict[str, int]:
         names[ALGORITHM] = spec.algorithm if spec.own_algorithm else base_name(spec.algorithm)
     if spec.is_trained and spec.model:
         names[AGENT] = str(spec.train.get("agent", "zeroshot"))
-    if "attempts" in spec.env_kwargs:
-        with contextlib.suppress(PzError):  # a user's game may be gone
-            names |= {CONTROL: ""} if spec._attempts > 1 else {}
     return {part: REVISIONS[part].get(name, FIRST) for part, name in names.items()}
 
 

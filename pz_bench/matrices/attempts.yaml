@@ -6,7 +6,6 @@ question: Does GRPO learn to use what its first attempt has shown?
 answer: >-
   Yes. Within three attempts it wins {grpo with attempts @ Lock} %, which is {grpo with attempts >
   grpo in the bare game, retried @ Lock} points more than GRPO that was trained in the bare game.
-  Without its memory it wins no more than in its first attempt.
 controls: ["grpo in the bare game, retried"]
 seeds: [3, 4, 5]
 defaults: {episodes: all}
@@ -31,4 +30,4 @@ published:
     scores: {Within 1: 11.1, Within 2: 100.0, Lock: 100.0}
   - system: best without memory
     source: Exact, over all nine codes
-    scores: {Within 1: 11.1, Within 2: 21.0, Lock: 29.8, "No memory, 2": 21.0, "No memory, 3": 29.8}
+    scores: {Within 1: 11.1, Within 2: 21.0, Lock: 29.8}

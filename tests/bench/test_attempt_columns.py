@@ -2,11 +2,13 @@
 
 import csv
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import yaml
 
+from pz_bench import report, store
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.runner.bill_range import measure_bill
@@ -43,6 +45,10 @@ def test_table_shows_each_attempt_and_keeps_other_numbers_of_them_apart(tmp_path
     columns = [{line["column"] for line in lines if line["label"] == n} for n in ("two", "three")]
     assert columns[0].isdisjoint(columns[1])
     assert not json.loads(Path("leaderboards/t.json").read_text())["comparisons"]
+    for folder in store.cell_folders(Path("runs")):
+        store.write_cell(folder, replace(store.read_cell(folder), release="0.13.0"))
+    table = report.as_csv(report.load(Path("runs"), "t"))
+    assert ("Within 2" in table, "No memory" in table) == (True, False)
 
 
 @pytest.mark.slow

@@ -134,11 +134,9 @@ def test_row_with_more_episodes_than_its_column_has_no_rank(make_cell):
         ("pz_agents.data:Questions", {"path": "a.csv"}, ["grading"]),
         (MATH, {"path": "a.csv"}, ["grading"]),
         (MATH, {}, []),
-        (MATH, {"attempts": 1}, []),
-        (MATH, {"attempts": 3}, ["control for attempts"]),
     ],
 )
-def test_first_grading_of_files_and_first_control_are_outdated(env, env_kwargs, outdated):
+def test_first_grading_of_files_is_outdated(env, env_kwargs, outdated):
     spec = CellSpec(algorithm="random", env=env, env_kwargs=env_kwargs)
     assert list_outdated(spec, {}) == outdated
 

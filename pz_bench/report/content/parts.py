@@ -17,14 +17,12 @@ from pz_bench.report.content.board import (
 )
 from pz_bench.report.content.means import Listed
 from pz_bench.report.content.names import cells_by_row, find_rows
-from pz_bench.report.content.subsets import add_subsets, count_attempts
+from pz_bench.report.content.subsets import add_subsets, count_attempts, has_sound_control
 from pz_bench.scores import rounded
 from pz_envs.errors import did_you_mean
 
-_ON_ATTEMPTS = (
-    "Within N: the score after at most N attempts. No memory, N: the same, when the earlier "
-    "attempts that the agent remembers were at other tasks. The game's column has all attempts."
-)
+_ON_ATTEMPTS = "Within N: the score after at most N attempts. The game's column has all attempts."
+_ON_CONTROL = " No memory, N: as Within N, when the agent's earlier attempts were at other tasks."
 
 
 def add_layout(
@@ -36,7 +34,9 @@ def add_layout(
     """Return the leaderboard with its parts and quoted figures, and warnings of unknown names."""
     if not tables and any(count_attempts(column, lines) > 1 for column in board.environments):
         columns = tuple(column.name for column in board.environments)
-        tables = [TableLayout(title="Scores by attempt", columns=columns, note=_ON_ATTEMPTS)]
+        has_control = any(has_sound_control(column, lines) for column in board.environments)
+        note = _ON_ATTEMPTS + _ON_CONTROL * has_control
+        tables = [TableLayout(title="Scores by attempt", columns=columns, note=note)]
     ranked = [(table, _rank_part(board, lines, table)) for table in tables]
     parts = tuple(part for _, part in ranked if part)
     board = replace(board, parts=parts)

@@ -11,6 +11,7 @@ from functools import partial
 
 from pz_agents.rollout.attempts import NO_MEMORY
 from pz_bench import scores
+from pz_bench.cell.revisions import is_before
 from pz_bench.layout import Subset
 from pz_bench.report.content.board import Environment, Line, Part, Row
 from pz_bench.scores import Score
@@ -18,6 +19,9 @@ from pz_bench.store import CellResult, EpisodeRecord
 from pz_envs import catalog
 
 _View = Callable[[EpisodeRecord], EpisodeRecord | None]
+
+_FIRST_SOUND_CONTROL = "0.14.0"
+"""In earlier releases a greedy player's control only repeated its first attempt."""
 
 
 def add_subsets(
@@ -66,6 +70,13 @@ def count_attempts(column: Environment, lines: Mapping[str, Line]) -> int:
     return max((len(by_attempt["success"]) for by_attempt in recorded), default=1)
 
 
+def has_sound_control(column: Environment, lines: Mapping[str, Line]) -> bool:
+    """Return whether a column has several attempts, and all its cells have today's control."""
+    cells = (cell for line in lines.values() for cell in line.get(column.name, ()) if cell.episodes)
+    is_old = any(is_before(cell.release, _FIRST_SOUND_CONTROL) for cell in cells)
+    return count_attempts(column, lines) > 1 and not is_old
+
+
 def _list_attempt_views(
     column: Environment, lines: Mapping[str, Line]
 ) -> Iterator[tuple[Subset, _View]]:
@@ -74,6 +85,8 @@ def _list_attempt_views(
     subset = partial(Subset, metric="success" if column.returns else None)
     for number in range(1, attempts):
         yield subset(heading=f"Within {number}"), partial(_stop_after, number, "")
+    if not has_sound_control(column, lines):
+        return
     for number in range(2, attempts + 1):
         yield subset(heading=f"No memory, {number}"), partial(_stop_after, number, NO_MEMORY)
 
