@@ -146,6 +146,8 @@ def build_values(row):
         del values["model"]  # it has no prior
     if row.get("agent") == "tools" and "model" in values and row.get("model") != "api":
         values["model"] += "?chat_template=qwen2_5"  # these models' own cannot show tools
+    if algorithm == "priorzero" and row.get("model") == "api":
+        values["max_failed_collections"] = 99  # the mock writes no ranked list
     if algorithm == "priorzero":
         values = {_IN_PRIORZERO.get(name, name): value for name, value in values.items()}
     elif algorithm not in SEARCHES and "envs" in values:
