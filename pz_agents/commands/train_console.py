@@ -1,7 +1,6 @@
 """What ``pz-agents train`` shows: lines of steps, progress within a step, and the verdict."""
 
 import contextlib
-import shlex
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
@@ -19,6 +18,7 @@ from pz_agents.commands.shared import say
 from pz_agents.commands.step_changes import StepChanges
 from pz_agents.commands.waiting import log_above
 from pz_agents.config.files import spell_setting
+from pz_agents.config.keys import spell_with_keys
 from pz_agents.methods import LEARN, method_name
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.checkpoint import FINISH
@@ -170,7 +170,7 @@ def show_result(settings: Any, folder: Path, policy: Path) -> None:
         say(f"API total: {bill.describe()}")
     typer.echo(f"policy: {policy}")
     for purpose, words in _list_next_steps(settings, folder).items():
-        say(f"{purpose + ':':<10}{shlex.join(words)}", err=True)
+        say(f"{purpose + ':':<10}{spell_with_keys(words)}", err=True)
 
 
 def _list_next_steps(settings: Any, folder: Path) -> dict[str, Sequence[str]]:

@@ -10,7 +10,7 @@ import contextlib
 import os
 import re
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
@@ -96,6 +96,13 @@ def choose_key(spec: str) -> str:
         spec += f"&key_env={others[-1]}" if others else ""  # of two equal options the last holds
     check_keys(spec)
     return spec
+
+
+def spell_with_keys(words: Iterable[str]) -> str:
+    """Return a command line to paste, which allows the keys that the present command does."""
+    allowed = os.environ.get(KEYS_VARIABLE)
+    prefix = f"{KEYS_VARIABLE}={shlex.quote(allowed)} " if allowed else ""
+    return prefix + shlex.join(words)
 
 
 def _read_pair(spec: str) -> _Pair | None:

@@ -15,7 +15,6 @@ import contextvars
 import gc
 import logging
 import os
-import shlex
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -24,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import find_trainer, pin_algorithm
-from pz_agents.config.keys import check_keys, keys_of_command
+from pz_agents.config.keys import check_keys, keys_of_command, spell_with_keys
 from pz_agents.errors import (
     AgentError,
     EngineMemoryError,
@@ -286,7 +285,7 @@ def _describe_saved(folder: Path, command: str, *, is_stopped: bool) -> str:
         text = f"No step is saved in {folder}. {command} starts again."
     if saved and is_stopped:
         words = "pz-agents", "train", "--out", str(folder), "--minutes", "0"
-        text += f" To end the run here, with a verdict: `{shlex.join(words)}`."
+        text += f" To end the run here, with a verdict: `{spell_with_keys(words)}`."
     if (folder / REPLIES).is_dir():
         text += " Replies that were paid for are kept."
     if done > saved:

@@ -115,6 +115,15 @@ def test_command_that_names_the_server_chooses_its_key(gateway, monkeypatch):
 
 
 @pytest.mark.slow
+def test_printed_next_steps_allow_the_commands_own_key(gateway, no_plots):
+    Path("settings.json").write_text(json.dumps(LEARN | {"model": f"{gateway.spec}?key_env=KEY"}))
+    said = CliRunner().invoke(app, ["train", "--config", "settings.json", "--out", "new"]).output
+    steps = [line for line in said.partition("policy: ")[2].splitlines() if " pz-" in line]
+    assert steps
+    assert all(f" PZ_KEYS=KEY@{gateway.spec.partition('@')[2]} pz-" in line for line in steps)
+
+
+@pytest.mark.slow
 def test_users_own_files_may_name_a_key(gateway, no_plots):
     spec = f"{gateway.spec}?key_env=KEY"
     row = {"algorithms": ["zeroshot"], "environments": [GAME], "models": [spec], "episodes": 1}

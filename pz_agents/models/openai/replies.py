@@ -213,7 +213,7 @@ def is_blank(completion: Any, *, has_stops: bool) -> bool:
     if isinstance(message, Mapping):
         parts = (read_sampled_text(message), read_tool_calls(message), message.get("refusal"))
     else:
-        parts = (choice.get("text") != "", choice.get("token_ids"))
+        parts = (choice.get("text") != "", choice.get("token_ids"), choice.get("prompt_logprobs"))
     if any(parts) or read_usage(completion).sampled_tokens:
         return False
     if not (reason := choice.get("finish_reason")):

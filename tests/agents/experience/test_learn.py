@@ -1,6 +1,7 @@
 """The trainer `learn`: an agent's own learning, frozen and judged."""
 
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from pz_agents import train
 from pz_agents.cli import app
 from pz_agents.errors import AgentError, LimitReachedError
 from pz_agents.experience.own_examples import rank_by_likeness
+from pz_agents.models.paid_replies import find_replies_folder
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
 from pz_agents.training import checkpoint, run
@@ -160,6 +162,7 @@ def test_learning_through_an_api_stops_at_its_limit_and_pays_nothing_twice():
         given |= {"model": f"{api.spec}?concurrency=1", "prices": "m=10,0"}
         train(**given, out="whole")
         whole = len(api.seen)
+        shutil.rmtree(find_replies_folder())  # else the next run would pay for nothing
         for cents in range(1, whole, 3):  # in the verdict's episodes, in play, and in `learn`
             with pytest.raises(LimitReachedError):
                 train(**given, out="run", max_usd=(cents - 0.5) / 100)
