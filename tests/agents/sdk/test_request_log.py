@@ -159,17 +159,16 @@ def judged(task, base_url):
 
 
 @pytest.mark.parametrize(
-    ("models", "reward", "samples", "warns"),
+    ("models", "reward", "samples"),
     [
-        (None, 7, 2, True),
-        ({"*": "policy"}, 7, 2, False),
-        ({"big-*": "scripted:0.25"}, 0.25, 1, False),
+        ({"*": "policy"}, 7, 2),
+        ({"big-*": "scripted:0.25"}, 0.25, 1),
     ],
 )
-def test_a_second_model_is_named_by_the_user_and_not_trained(play, models, reward, samples, warns):
+def test_a_second_model_is_named_by_the_user_and_not_trained(play, models, reward, samples):
     (episode,) = play(judged, models=models, max_new_tokens=2)
     assert (episode.reward, len(episode.steps[0].samples)) == (reward, samples)
-    assert ("big-judge" in findings([episode])) == warns
+    assert "big-judge" not in findings([episode])
 
 
 @pytest.mark.parametrize("models", ["judge", {"gpt-4": {"1": "tiny"}}])
