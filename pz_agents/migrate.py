@@ -297,13 +297,23 @@ def upgrade_planner(saved: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def upgrade_warm_start_phase(saved: Mapping[str, Any], games: int) -> dict[str, Any]:
-    """Return the phase of a warm start in so many ``games``; format 9 lacks some evidence."""
+    """Return the phase of a warm start in so many ``games``.
+
+    Format 9 lacks some evidence. Up to format 13, the trend was a part of the progress, which did
+    not tell why the search had ended.
+    """
+    if "stop" in saved:
+        return dict(saved)
+    progress = dict(saved["progress"])
+    trend = {name: progress.pop(name) for name in ("returns", "wins")}
+    has_ended = progress.pop("has_search_ended", False)
+    stop = ("converged", "the search has stopped gaining") if has_ended else None
     empty: dict[str, Any] = {
         "validation_trend": {},
         "first_wins": [{}] * games,
         "best_returns": [{}] * games,
     }
-    return {**empty, **saved}
+    return {**empty, **saved, "progress": progress, "trend": trend, "stop": stop}
 
 
 def upgrade_observations(states: Sequence[str], instruction: str | None) -> tuple[str, ...]:

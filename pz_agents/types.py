@@ -6,7 +6,7 @@ Nothing here is ever decoded and re-encoded.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -19,8 +19,24 @@ Ids = NDArray[np.int32]
 LogProbs = NDArray[np.float32]
 
 StopReason = Literal[
-    "steps", "minutes", "converged", "max_env_steps", "early_stopping", "requested"
+    "steps",
+    "minutes",
+    "solved",
+    "plateau",
+    "max_env_steps",
+    "early_stopping",
+    "requested",
+    "converged",  # stored up to format 13, for both `solved` and `plateau`
 ]
+
+
+class Stop(NamedTuple):
+    """Why a trainer ends a run before it has taken its `steps`, with the evidence in words."""
+
+    reason: StopReason
+    text: str
+
+
 Finish = Literal["stop", "length"]
 Truncation = Literal[
     "", "turns", "tokens", "time", "invalid", "repeats", "calls", "context", "crash", "stopped"

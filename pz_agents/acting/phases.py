@@ -3,7 +3,7 @@
 A trainer has a list of phases, and a step belongs to the last one that has begun. Whether a phase
 has begun follows from the state in a checkpoint, so the list itself is not stored. A plain run has
 only ``Search``. One with a warm start has ``WarmUp`` and then ``SearchAfterWarmUp``.
-``priorzero/text/phases.py`` has two more, for a language model that the warm start teaches.
+``priorzero/text/`` has PriorZero's search, and the phases of a model that the warm start teaches.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,7 +12,7 @@ from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Collector, Played
 from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.training.progress import Stage
-from pz_agents.types import Trajectory
+from pz_agents.types import Stop, Trajectory
 
 
 class Phase:
@@ -55,26 +55,26 @@ class Phase:
         """Play held-out episodes with a language model that was taught; none without one."""
         return []
 
-    def has_converged(self) -> bool:
-        """Return whether the run may end before it has taken its `steps`."""
-        return False
+    def find_stop(self) -> Stop | None:
+        """Return why the run may end before it has taken its `steps`; None if it goes on."""
+        return None
 
 
 class Search(Phase):
-    """The only phase of a run without a warm start. It ends once ``has_converged``."""
+    """The only phase of a run without a warm start. It ends as ``find_stop`` says."""
 
     trainer_updates = True
 
-    def __init__(self, has_converged: Callable[[], bool] = lambda: False) -> None:
-        self._has_converged = has_converged
+    def __init__(self, find_stop: Callable[[], Stop | None] = lambda: None) -> None:
+        self._find_stop = find_stop
 
     def collect(self, games: Sequence[Collector], step: int) -> list[list[Played]]:
         """Let each game's own actor play."""
         return [game.collect(step) for game in games]
 
-    def has_converged(self) -> bool:
-        """Return whether the trainer's models have nothing more to gain."""
-        return self._has_converged()
+    def find_stop(self) -> Stop | None:
+        """Return why the trainer's models have nothing more to gain."""
+        return self._find_stop()
 
 
 class WarmUp(Phase):
@@ -152,6 +152,6 @@ class SearchAfterWarmUp(Phase):
         """Say so if the warm start plays in place of the search."""
         return self._warm_start.list_caveats()
 
-    def has_converged(self) -> bool:
-        """Return whether the search has stopped gaining."""
-        return self._stop_early and self._warm_start.has_search_ended
+    def find_stop(self) -> Stop | None:
+        """Return why the search need not go on; see ``course.py``."""
+        return self._warm_start.stop if self._stop_early else None

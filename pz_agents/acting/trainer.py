@@ -27,7 +27,7 @@ from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.progress import Stage
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
-from pz_agents.types import StopReason, Trajectory
+from pz_agents.types import Stop, Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError
@@ -88,25 +88,15 @@ class CollectingTrainer(Trainer):
             game.collected_tasks.clear()
         self.played = list(zip(self.games, self.phase.collect(self.games, step), strict=True))
 
-    def has_converged(self) -> bool:
-        """Return whether the phase lets the run end."""
-        return self.phase.has_converged()
-
     def is_warm_start_cut(self) -> bool:
         """Return whether its limit has frozen a warm start that should learn on."""
         return self.warm_start is not None and self.warm_start.needs_more_steps
 
-    def find_stop_reason(self) -> StopReason | None:
-        """Also end a run that has played its `max_env_steps`."""
-        return "max_env_steps" if self._is_spent else super().find_stop_reason()
-
-    def explain_stop(self) -> str:
-        """Return the reason of ``find_stop_reason`` in words."""
-        return "it has played `max_env_steps`" if self._is_spent else super().explain_stop()
-
-    @property
-    def _is_spent(self) -> bool:
-        return self.counters["env_steps"] >= getattr(self.settings, "max_env_steps", 0) > 0
+    def find_stop(self) -> Stop | None:
+        """End a run that has played its `max_env_steps`, or whose phase need not go on."""
+        if self.counters["env_steps"] >= getattr(self.settings, "max_env_steps", 0) > 0:
+            return Stop("max_env_steps", "it has played `max_env_steps`")
+        return self.phase.find_stop()
 
     def play_warm_start(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play held-out episodes by the warm start alone."""

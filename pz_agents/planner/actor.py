@@ -51,6 +51,9 @@ _SPREADS = (0.2, 1.5)
 _TIE_BREAK = 1e-6
 _GRAPH_SHARE = 2 / 3
 
+_LOOK_SHARE = 0.5
+"""Times the share of defeats, the episodes that begin with looks. Tried on Mechanic."""
+
 
 @dataclass(slots=True)
 class Exploration:
@@ -60,9 +63,9 @@ class Exploration:
     value_floor: lower values count as this one.
     uses_policy: half of the episodes do without, so that the policy does not only imitate itself.
     optimism: the level at which it follows the kept graph; None: it does not.
+    looks: those that it is still to begin with; see ``looks.py``.
     is_greedy: whether it has so far played as a held-out episode would, but for the temperature.
-    is_random: whether all its commands are drawn without a search: uniformly, or from the prior
-        with ``samples_prior``.
+    is_random: whether all its commands are drawn uniformly, without a search.
     is_by_scores: whether the scores decide it, so that its return measures them.
     """
 
@@ -71,9 +74,9 @@ class Exploration:
     value_floor: float = -math.inf
     uses_policy: bool = True
     optimism: int | None = None
+    looks: list[str] = field(default_factory=list)
     is_greedy: bool = True
     is_random: bool = False
-    samples_prior: bool = False
     is_by_scores: bool = True
 
 
@@ -129,6 +132,7 @@ class PlannerActor(PriorActor):
     Attributes:
         finished: the training episodes that have ended, with their graphs.
         kept_graph: what training episodes explore by, if the game has one.
+        looks: the commands that they may begin with.
     """
 
     def __init__(
@@ -147,6 +151,7 @@ class PlannerActor(PriorActor):
         self._steps: dict[int, tuple[TextEnv | None, float]] = {}
         self.finished: list[Play] = []
         self.kept_graph: KeptGraph | None = None
+        self.looks: frozenset[str] = frozenset()
 
     def note_step(self, slot: int, env: TextEnv | None, reward: float) -> None:
         """Keep a slot's environment and last reward for ``position``."""
@@ -212,7 +217,16 @@ class PlannerActor(PriorActor):
             how.optimism = (0, 1, None)[stream.integers(3)]
             end = int(stream.integers(2 * len(play.route) + 1)) if how.optimism is None else 0
             play.route = play.route[:end]
-        if self.random_share and how.optimism is None and stream.random() < self.random_share:
+        looks = [command for command in position.moment.commands if command in self.looks]
+        if (
+            looks
+            and how.optimism is None
+            and stream.random() < _LOOK_SHARE * (1 - profile.win_rate)
+        ):
+            count = stream.integers(min(len(looks), max(2 * turns // 3, 1))) + 1
+            how.looks = [looks[index] for index in stream.permutation(len(looks))[:count]]
+            how.is_greedy = how.is_by_scores = False
+        elif self.random_share and how.optimism is None and stream.random() < self.random_share:
             play.exploration = Exploration(epsilon=1.0, is_random=True, is_by_scores=False)
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
@@ -361,14 +375,14 @@ class PlannerActor(PriorActor):
             )
         if self._explore and not route and stream.random() < how.epsilon:
             scores, temperature, how.is_greedy = np.zeros(len(commands)), 1.0, False
-            if how.samples_prior and opinion.scores is not None:
-                scores = opinion.scores
         elif allowed is not None:
             scores = np.where(allowed, scores, -np.inf)
         place = int(np.argmax(scores + temperature * stream.gumbel(size=len(scores))))
         if allowed is None and how.argument_epsilon and stream.random() < how.argument_epsilon:
             chosen, place = place, _vary_argument(commands, place, stream)
             how.is_greedy &= place == chosen
+        if how.looks and (look := how.looks.pop()) in commands:
+            place = commands.index(look)
         is_searched = node.is_searched or allowed is not None
         notes = {}
         if self._explore:

@@ -9,6 +9,7 @@ chance, a maximum over samples would be too high. Then targets are the returns o
 V is max_a Q(s_t+1, a), and gap is V - Q(s_t+1, a_t+1). Small gaps are mostly noise, and their sum
 over an episode would inflate the values. They count as 0, as all do in Peng's Q(lambda). Where V is
 negative they stay: if every episode ends in the same defeat, only they show a way around it.
+Costs may count less in these returns; see ``looks.py``.
 """
 
 import math
@@ -29,6 +30,7 @@ from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
 from pz_agents.planner.kept_graph import is_fixed
 from pz_agents.planner.lessons import SelfImitation, do_wins_pay, measure_merit
+from pz_agents.planner.looks import has_costly_wins
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.reader.memory import State
@@ -167,9 +169,9 @@ class CriticLearner(AveragingUpdater):
             only_wins=only_wins,
             above_mean=not (profile.is_deterministic or is_fixed(episodes)),
         )
-        largest = []
+        largest, cost_weight = [], self._weigh_costs(episodes)
         for episode, (graph, nodes) in paths.items():
-            own = self._reanalyse(episode, graph, nodes, chosen[episode])
+            own = self._reanalyse(episode, graph, nodes, chosen[episode], cost_weight)
             largest.append(max((example.error for example in own.values()), default=0.0))
             if self._policy.tuning.policy_loss:
                 _add_lessons(imitation.select_targets(episode), nodes, own)
@@ -257,6 +259,11 @@ class CriticLearner(AveragingUpdater):
             return False
         return any(episode.won for episode in episodes) and do_wins_pay(episodes)
 
+    def _weigh_costs(self, episodes: Sequence[Episode]) -> float:
+        """Return the factor on the costs of turns that do not end the game."""
+        is_on = self._settings.seeks_wins and self._policy.tuning.ignore_losses
+        return self._policy.profile.win_rate if is_on and has_costly_wins(episodes) else 1.0
+
     def _choose_episodes(
         self, episodes: Sequence[Episode], new: int, random: np.random.Generator, only_wins: bool
     ) -> dict[Episode, float]:
@@ -292,7 +299,12 @@ class CriticLearner(AveragingUpdater):
         return graph, nodes
 
     def _reanalyse(
-        self, episode: Episode, graph: Graph, nodes: Sequence[Node], weight: float
+        self,
+        episode: Episode,
+        graph: Graph,
+        nodes: Sequence[Node],
+        weight: float,
+        cost_weight: float,
     ) -> dict[Node, Example]:
         """Return an evaluated episode's examples."""
         profile, tuning, commands = self._policy.profile, self._policy.tuning, episode.commands
@@ -305,7 +317,10 @@ class CriticLearner(AveragingUpdater):
             guesses = [node.q for node in (nodes[: len(commands)] if profile.remembers else nodes)]
             lam = tuning.trace ** (1 / profile.turns)
             gap = tuning.least_gap * (profile.high - profile.low)
-            targets = lambda_returns(episode.rewards, commands, guesses, profile.discount, lam, gap)
+            rewards = [reward * cost_weight if reward < 0 else reward for reward in episode.rewards]
+            if episode.terminated:
+                rewards[-1] = episode.rewards[-1]
+            targets = lambda_returns(rewards, commands, guesses, profile.discount, lam, gap)
             values = {node: {} for node in nodes}
             for node, command, target in zip(nodes, commands, targets, strict=False):
                 values[node][command] = target

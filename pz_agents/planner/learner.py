@@ -18,6 +18,7 @@ from pz_agents.planner.critic_learner import CriticLearner
 from pz_agents.planner.diagnosis import diagnose
 from pz_agents.planner.kept_graph import KeptGraph, do_states_recur, find_best_route, is_fixed
 from pz_agents.planner.lessons import do_wins_pay
+from pz_agents.planner.looks import find_looks, has_costly_wins
 from pz_agents.planner.model_learner import ModelLearner, Record
 from pz_agents.planner.partial_credit import pays_for_early_defeat, without_credit
 from pz_agents.planner.policy import Policy
@@ -28,13 +29,14 @@ from pz_agents.planner.replay import Episode, find_steps
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
 from pz_agents.training.progress import announce
+from pz_agents.types import Stop
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 
 _STEADY_STEPS = 4
 _STEADY_EPISODES = 48
 _STEADY_WINS = 0.99
-"""A run has converged when it won this share of so many greedy episodes, over so many steps."""
+"""A game is solved once this share of so many greedy episodes is won, over so many steps."""
 
 _LEARNED_WINS = 0.95
 """With this share, the networks no longer depend on the kept graph."""
@@ -74,10 +76,13 @@ class PlannerLearner:
             self._load(resumed)
 
     def prepare(self, actors: Sequence[PlannerActor]) -> None:
-        """Before a collection, drop the actors' earlier episodes and give them the kept graph."""
+        """Before a collection, drop the actors' earlier episodes and say how they explore."""
+        is_on = self.settings.seeks_wins and self.policy.tuning.ignore_losses
+        needs_looks = is_on and self.policy.profile.remembers and has_costly_wins(self.episodes)
+        looks = find_looks(self.episodes) if needs_looks else frozenset()
         for actor in actors:
             actor.finished.clear()
-            actor.kept_graph = self._kept_graph
+            actor.kept_graph, actor.looks = self._kept_graph, looks
 
     def learn(
         self, actors: Sequence[PlannerActor], episodes: list[Played], step: int
@@ -113,9 +118,11 @@ class PlannerLearner:
         metrics["train/updates"] = float(self.critic_learner.updates + self.model_learner.updates)
         return metrics | {"train/memory": float(policy.profile.remembers)}
 
-    def has_converged(self) -> bool:
-        """Return whether the last steps won nearly every episode without exploration."""
-        return self.settings.stop_early and self._wins_steadily()
+    def find_stop(self) -> Stop | None:
+        """End a run without validation once it wins nearly every episode without exploration."""
+        if not (self.settings.stop_early and self._wins_steadily()):
+            return None
+        return Stop("solved", f"it has won nearly all greedy episodes of {_STEADY_STEPS} steps")
 
     def is_memorized(self) -> bool:
         """Return whether the kept graph may win training tasks that the networks cannot."""

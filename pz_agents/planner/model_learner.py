@@ -51,6 +51,15 @@ class Record:
         """Return the record that was stored as ``plain``, without its unknown keys."""
         return cls(plain["accuracies"], plain["events"], plain["misses"])
 
+    def add(self, *, others: Sequence[bool], events: Sequence[bool]) -> None:
+        """Add which of a step's predictions were right. The worse kind counts, if both can."""
+        if self.events < _MIN_EVENTS <= self.events + len(events):
+            # The stricter measure starts lower, which must not look like a lack of progress.
+            self.accuracies = [value for value in self.accuracies if value >= _GOOD_ACCURACY]
+        self.events += len(events)
+        kinds = [others, events] if self.events >= _MIN_EVENTS else [[*others, *events]]
+        self.accuracies.append(min((sum(kind) / len(kind) for kind in kinds if kind), default=0))
+
     @property
     def has_failed(self) -> bool:
         """Whether the model has stopped improving without ever being good."""
@@ -87,9 +96,7 @@ class ModelLearner(AveragingUpdater):
             counts["withheld" if not is_sure else "right" if is_right else "wrong"] += 1
         if covered:
             policy.classes.trusts_chance = sum(covered) >= _MIN_COVERAGE * len(covered)
-        record.events += len(hits[True])
-        kinds = hits.values() if record.events >= _MIN_EVENTS else [hits[False] + hits[True]]
-        record.accuracies.append(min((sum(kind) / len(kind) for kind in kinds if kind), default=0))
+        record.add(others=hits[False], events=hits[True])
         record.misses = 1 - counts["right"] / max(len(steps), 1)
         metrics = {f"model/{name}": float(count) for name, count in counts.items()}
         return metrics | {"model/accuracy": record.accuracies[-1]}

@@ -36,7 +36,7 @@ class PlannerSettings(PlaySettings):
     """Training steps; each collects episodes and learns from them."""
 
     stop_early: bool = False
-    """Whether a run ends once it wins nearly all episodes that it plays without exploration.
+    """Whether a run ends once it wins without exploration, or a gain has become unlikely.
     It is on in a run of the usual length."""
 
     episodes_per_step: int = Field(default=32, ge=1)

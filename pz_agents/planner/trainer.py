@@ -5,6 +5,7 @@ from typing import Any, ClassVar
 
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Played
+from pz_agents.acting.phases import Search
 from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.agent import PlannerAgent
@@ -27,6 +28,7 @@ class PlannerTrainer(ActingTrainer):
         self.planner = PlannerLearner(settings, resumed)
         self._explorers: list[PlannerActor] = []
         super().__init__(settings, folder, resumed, Texts())
+        self.phases = [Search(self.planner.find_stop)]
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
@@ -48,10 +50,6 @@ class PlannerTrainer(ActingTrainer):
 
     def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         return self.planner.learn(self._explorers, episodes, step)
-
-    def has_converged(self) -> bool:
-        """Return whether the last steps won nearly every episode without exploration."""
-        return self.planner.has_converged()
 
     def save(self, folder: Path) -> None:
         """Also write the planner."""

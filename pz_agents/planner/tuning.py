@@ -29,7 +29,8 @@ class Tuning(Settings):
     """Of the softmax that other training commands are drawn from, relative to the scores' range."""
 
     ignore_losses: bool = True
-    """While wins and gains are rare, training does not avoid losses, so punished tries go on."""
+    """While wins and gains are rare, training does not avoid losses, so punished tries go on.
+    It also switches on the mechanisms for costly looks (``looks.py``)."""
 
     repeat_penalty: _Weight = 0.5
     """Taken from a command's score for each time it was played in this observation without gain."""

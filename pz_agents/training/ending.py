@@ -38,7 +38,8 @@ def read_ending(folder: Path, settings: Any = None) -> Ending:
 
 def has_open_length(settings: Any) -> bool:
     """Return whether `steps` may be only a limit, so that a resumed run may be given fewer."""
-    return getattr(settings, "warm_start", None) is not None
+    has_warm_start = getattr(settings, "warm_start", None) is not None
+    return has_warm_start or getattr(settings, "variant", None) == "text"
 
 
 def advise_training_on(settings: Any, ending: Ending, run: str) -> tuple[str, ...]:

@@ -173,6 +173,7 @@ _UNLESS_ZERO = {
     "warm_start/learning": "(warm start)",
     "teaching/tokens": "(the teacher's play)",
     "teaching/guides": "(the model guides)",
+    "validation/success": "| validation: wins {validation/success:.0%}",
     "validation/search_lead": (
         "| validation: {validated_player} {validation/search_success:.0%}, "
         "warm start {validation/warm_start_success:.0%}"

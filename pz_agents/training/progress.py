@@ -3,7 +3,7 @@
 A thread writes the line, so it also comes while one long call samples or learns. The thread only
 reads counters: nothing that is trained depends on it. Estimates begin with the first turns. They
 leave out compilation and the verdict. A run in stages is estimated stage by stage, since their
-steps differ in cost. A run that ends once it has converged shows its pace, and no time left.
+steps differ in cost. A run that may end early shows its pace, and no time left.
 """
 
 import contextlib

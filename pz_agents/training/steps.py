@@ -177,9 +177,9 @@ class Steps:
             return "early_stopping"
         if self.done >= self.settings.steps:
             return "steps"
-        return self.trainer.find_stop_reason() or (
-            "minutes" if self._is_out_of_time else "requested"
-        )
+        if stop := self.trainer.find_stop():
+            return stop.reason
+        return "minutes" if self._is_out_of_time else "requested"
 
     def _report_stop(self, reason: StopReason) -> None:
         settings, text = self.settings, f"stopped after step {self.done}"
@@ -193,11 +193,12 @@ class Steps:
             announce(f"{text}: the file {file} ends the run; delete it to train on")
         elif reason == "minutes":
             announce(f"{text} of {settings.steps}: the time is up (`minutes={settings.minutes:g}`)")
-        elif reason in ("converged", "max_env_steps"):
-            announce(f"{text}: {self.trainer.explain_stop()}")
+        elif (stop := self.trainer.find_stop()) and stop.reason == reason:
+            advice = "" if reason == "max_env_steps" else " (`stop_early=false` goes on)"
+            announce(f"{text}: {stop.text}{advice}")
 
     def _is_finished(self) -> bool:
-        return (self.folder / checkpoint.FINISH).exists() or bool(self.trainer.find_stop_reason())
+        return (self.folder / checkpoint.FINISH).exists() or bool(self.trainer.find_stop())
 
     def _ends(self) -> bool:
         return self.stopper.stopped or self.finished or self._is_out_of_time

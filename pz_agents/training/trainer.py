@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluation import Evaluation
 from pz_agents.training.progress import Stage
-from pz_agents.types import StopReason, Trajectory
+from pz_agents.types import Stop, Trajectory
 
 Collect = Callable[[int], None]
 
@@ -173,17 +173,9 @@ class Trainer:
         """Return why no weight has changed since the run began; empty if one has."""
         return ""
 
-    def has_converged(self) -> bool:
-        """Return whether the run is to end after the last step that was learned."""
-        return False
-
-    def find_stop_reason(self) -> StopReason | None:
-        """Return why the run is to end before it has taken its `steps`; None if it goes on."""
-        return "converged" if self.has_converged() else None
-
-    def explain_stop(self) -> str:
-        """Return that reason in words."""
-        return "the run has converged (`stop_early=false` goes on)"
+    def find_stop(self) -> Stop | None:
+        """Return why the run is to end after the last step that was learned; None if it goes on."""
+        return None
 
     def is_warm_start_cut(self) -> bool:
         """Return whether its limit has frozen a warm start that should learn on."""

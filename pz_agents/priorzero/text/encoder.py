@@ -3,6 +3,7 @@
 A command's vector is the mean over its tokens of the middle layer's states, each scaled to unit
 RMS. The command is read behind a context. Each distinct pair is encoded once: vectors are kept in
 pz's cache, by the identity of the weights, and the model is loaded only when one is missing there.
+Situations hardly recur, so their vectors stay out of that cache.
 """
 
 import hashlib
@@ -54,15 +55,17 @@ class TextEncoder:
         spec: a causal language model whose weights are on this machine.
         random_weights: the control: the same architecture and tokenizer, initialized anew from one
             fixed seed.
+        uses_cache: whether vectors are also kept on disk.
 
     Attributes:
         name: tells apart encoders whose vectors differ.
+        vectors: those in memory, as float16.
 
     Raises:
         ModelError: the model is a server's or a script.
     """
 
-    def __init__(self, spec: str, *, random_weights: bool = False) -> None:
+    def __init__(self, spec: str, *, random_weights: bool = False, uses_cache: bool = True) -> None:
         if not has_weights(spec):
             raise ModelError(
                 f"a learned prior reads a model's hidden states, and `{spec}` shows none. Take a "
@@ -70,17 +73,17 @@ class TextEncoder:
             )
         self._spec, self._is_random = spec, random_weights
         self.name = f"{model_identity(spec)}{'-random' * random_weights}-{_FORMAT}"
-        self._vectors: dict[Pair, bytes] = {}
-        self._has_cache = True
+        self.vectors: dict[Pair, bytes] = {}
+        self._has_cache = uses_cache
 
     def __call__(self, pairs: Sequence[Pair]) -> Vectors:
         """Return [N, H] for N > 0 pairs."""
-        if missing := {pair for pair in pairs if pair not in self._vectors}:
+        if missing := {pair for pair in pairs if pair not in self.vectors}:
             self._use_cache(self._load, missing)
-            if new := sorted(pair for pair in missing if pair not in self._vectors):
-                self._vectors.update(zip(new, self._encode(new), strict=True))
+            if new := sorted(pair for pair in missing if pair not in self.vectors):
+                self.vectors.update(zip(new, self._encode(new), strict=True))
                 self._use_cache(self._store, new)
-        joined = np.frombuffer(b"".join(map(self._vectors.__getitem__, pairs)), "<f2")
+        joined = np.frombuffer(b"".join(map(self.vectors.__getitem__, pairs)), "<f2")
         return torch.tensor(joined).float().numpy().reshape(len(pairs), -1)
 
     def _use_cache(self, action: Callable[..., None], pairs: Iterable[Pair]) -> None:
@@ -99,10 +102,10 @@ class TextEncoder:
     def _load(self, cache: sqlite3.Connection, pairs: Iterable[Pair]) -> None:
         for pair in pairs:
             for row in cache.execute("SELECT vector FROM vectors WHERE key = ?", [_hash(pair)]):
-                self._vectors[pair] = row[0]
+                self.vectors[pair] = row[0]
 
     def _store(self, cache: sqlite3.Connection, pairs: Iterable[Pair]) -> None:
-        rows = ((_hash(pair), self._vectors[pair]) for pair in pairs)
+        rows = ((_hash(pair), self.vectors[pair]) for pair in pairs)
         cache.executemany("INSERT OR IGNORE INTO vectors VALUES (?, ?)", rows)
 
     def _encode(self, pairs: Sequence[Pair]) -> Iterator[bytes]:

@@ -7,7 +7,8 @@ state's list. The head is fitted by cross-entropy to the best episodes that the 
 without their loops and detours. It sees no demonstration. Before its first lesson it is uniform.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
 from pickle import UnpicklingError
@@ -35,10 +36,10 @@ _HIDDEN, _DROPOUT = 64, 0.3
 _LEARNING_RATE, _WEIGHT_DECAY = 2e-3, 0.1
 _UPDATES, _BATCH = 24, 48
 _MIN_DEVIATION = 0.05
-_MOST_LESSONS = 8192
 _MOST_REMEMBERED = 2**16
 
 _HEAD, _LEARNER = "prior_head.pt", "prior_learner.pt"
+_SITUATION = "reads_situation"
 
 
 class Question(NamedTuple):
@@ -65,6 +66,24 @@ def episode_of(played: Played) -> Episode:
         [*rewards],
         won=bool(played.success),
     )
+
+
+def has_situation_head(policy: Path) -> bool:
+    """Return whether the head in a policy's folder is that of a ``SituationPrior``.
+
+    Raises:
+        DataError: the policy has no head.
+    """
+    with _reading(policy):
+        return bool(read_tensors(policy / _HEAD).get(_SITUATION))
+
+
+@contextmanager
+def _reading(policy: Path) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, EOFError, KeyError, RuntimeError, UnpicklingError) as error:
+        raise DataError(f"{policy / _HEAD} is missing or damaged") from error
 
 
 class _Head(nn.Module):
@@ -107,9 +126,17 @@ class LearnedPrior(LearningPrior):
         ModelError: the model's weights are not on this machine.
     """
 
+    reads_situation = False
+    _most_lessons = _most_new_lessons = 8192
+
     def __init__(self, settings: LanguageSettings) -> None:
-        self.settings = settings.model_copy(update={"history": 0, "history_jump": 1})
-        self._encode = TextEncoder(settings.model, random_weights=settings.kind == RANDOM_WEIGHTS)
+        history = settings.history if self.reads_situation else 0
+        self.settings = settings.model_copy(update={"history": history, "history_jump": 1})
+        self._encode = TextEncoder(
+            settings.model,
+            random_weights=settings.kind == RANDOM_WEIGHTS,
+            uses_cache=not self.reads_situation,
+        )
         self._head: _Head | None = None
         self._optimizer: torch.optim.Optimizer | None = None
         self._lessons: list[tuple[Question, int]] = []
@@ -124,7 +151,7 @@ class LearnedPrior(LearningPrior):
 
     def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
         """Return the log-probs of each state's commands."""
-        rows = self._ask([Question(moment.instruction, moment.commands) for moment in moments])
+        rows = self._ask([Question(self._read(moment), moment.commands) for moment in moments])
         return [
             ActionScores(scores, statistics={"ok": 1.0, "entropy": entropy(softmax(scores))})
             for scores in (row.double().numpy() for row in rows)
@@ -152,13 +179,18 @@ class LearnedPrior(LearningPrior):
         if not episodes:
             return {}
         self._returns += map(measure_merit, episodes)
-        # The head reads no observation, so to it every game is partially observed.
+        # A command that informs is no loop, whether or not the game needs memory.
         imitation = SelfImitation(episodes, remembers=True, returns=self._returns)
+        new: list[tuple[Question, int]] = []
         for episode, context in zip(episodes, contexts, strict=True):
             for turn, best in imitation.select_targets(episode).items():
                 if len(commands := tuple(episode.lists[turn])) > 1:
-                    self._lessons.append((Question(context, commands), commands.index(best)))
-        del self._lessons[:-_MOST_LESSONS], self._returns[:-_MOST_LESSONS]
+                    question = Question(self._read_turn(context, episode, turn), commands)
+                    new.append((question, commands.index(best)))
+        if len(new) > self._most_new_lessons:
+            new = [new[row] for row in random.permutation(len(new))[: self._most_new_lessons]]
+        self._lessons += new
+        del self._lessons[: -self._most_lessons], self._returns[: -self._most_lessons]
         if not self._lessons:
             return {}
         if self._head is None:
@@ -179,7 +211,8 @@ class LearnedPrior(LearningPrior):
         }
         write_tensors(folder / _LEARNER, state)
         weights = self._head.state_dict() if self._head else {}
-        write_tensors(folder / "policy" / _HEAD, {"encoder": self._encode.name, "head": weights})
+        head = {"encoder": self._encode.name, "head": weights, _SITUATION: self.reads_situation}
+        write_tensors(folder / "policy" / _HEAD, head)
 
     def load_policy(self, policy: Path) -> None:
         """Read the head.
@@ -187,17 +220,15 @@ class LearnedPrior(LearningPrior):
         Raises:
             DataError: the policy has none.
         """
-        try:
+        with _reading(policy):
             if weights := read_tensors(policy / _HEAD)["head"]:
                 self._build(len(weights["centre"]), 0).load_state_dict(weights)
-        except (OSError, EOFError, KeyError, RuntimeError, UnpicklingError) as error:
-            raise DataError(f"{policy / _HEAD} is missing or damaged") from error
 
     def start_from(self, policy: Path) -> None:
-        """Take over the head of another run's policy, if it has one for the same model."""
-        if (policy / _HEAD).is_file() and read_tensors(policy / _HEAD)[
-            "encoder"
-        ] == self._encode.name:
+        """Take over the head of another run's policy, if it has one that reads the same."""
+        if not (policy / _HEAD).is_file() or has_situation_head(policy) != self.reads_situation:
+            return
+        if read_tensors(policy / _HEAD)["encoder"] == self._encode.name:
             self.load_policy(policy)
 
     def load(self, folder: Path) -> None:
@@ -208,6 +239,14 @@ class LearnedPrior(LearningPrior):
         self._returns = state["returns"]
         if self._optimizer:
             self._optimizer.load_state_dict(state["optimizer"])
+
+    def _read(self, moment: PriorInput) -> str:
+        """Return what a state's commands are read behind."""
+        return moment.instruction
+
+    def _read_turn(self, instruction: str, episode: Episode, turn: int) -> str:
+        """Return what ``_read`` has returned in a turn of a finished episode."""
+        return instruction
 
     def _build(self, width: int, seed: int) -> _Head:
         with torch.random.fork_rng(devices=[]):

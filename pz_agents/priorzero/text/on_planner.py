@@ -4,14 +4,15 @@
 
 The state lists A commands, and e is small. The prior is of one of two sorts:
 
-- The model's zero-shot scores, softmax(s / prior_temperature). They are asked for at the root, and
-  there they also decide which edges the search expands.
-- A learned prior (``learned_prior.py``); it counts unless a plan decides. The planner's policy head
-  adds to its logits what the state and the past tell, and decides which edges are expanded.
+- One that reads the situation: softmax(s / prior_temperature) of the model's zero-shot scores, or
+  of PriorZero's head (``situation_prior.py``). It is asked at the root only, and there it also
+  decides which edges the search expands.
+- The planner's learned prior (``learned_prior.py``); it counts unless a plan decides. The policy
+  head adds to its logits what the state and the past tell, and decides which edges are expanded.
 
-The run measures the weight w by discounted return (``prior_weights.py``), so a prior that misleads
-is turned off. A planner that `is_plain` measures it by undiscounted return, and its prior leaves
-the edges alone.
+The run measures the weight w, so a prior that misleads is turned off: PriorZero in validation tasks
+(``validated_search.py``), and the planner by discounted return (``prior_weights.py``). A planner
+that `is_plain` measures it by undiscounted return, and its prior leaves the edges alone.
 """
 
 import statistics
@@ -31,7 +32,7 @@ from pz_agents.acting.warm_start.settings import OptionalWarmStart
 from pz_agents.learner.workload import USED_TURNS, Workload
 from pz_agents.models import KINDS, open_model, untrainable
 from pz_agents.models.protocol import LanguageModel
-from pz_agents.planner.actor import Exploration, PlannerActor, Play
+from pz_agents.planner.actor import PlannerActor, Play
 from pz_agents.planner.agent import PlannerAgent
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.prior import TextPrior
@@ -46,9 +47,10 @@ from pz_agents.priorzero.prior import (
     make_prior,
 )
 from pz_agents.priorzero.settings import PriorZeroSettings, check_engines, place_learner
-from pz_agents.priorzero.text.learned_prior import LearnedPrior
+from pz_agents.priorzero.text.learned_prior import LearnedPrior, has_situation_head
 from pz_agents.priorzero.text.prior_weights import PriorWeights, discounted_returns
 from pz_agents.priorzero.text.short_look import choose_kind
+from pz_agents.priorzero.text.situation_prior import SituationPrior
 from pz_agents.priorzero.text.teaching import (
     TeachingPhases,
     TeachingSettings,
@@ -67,10 +69,6 @@ _UNIFORM_SHARE, _LEARNED_UNIFORM_SHARE = 0.05, 0.001
 
 _FAILURE_PENALTY = 10.0
 """Nats that a learned prior takes from a command for each time it has failed in this episode."""
-
-_SAMPLED_SHARE = 0.75
-"""While wins are rare, this share of training episodes is sampled from a learned prior. A search
-that knows no reward avoids the command that ends the game. Tried on Sandwich and Courier."""
 
 WEIGHTS_FILE = "prior_weights.json"
 _MODES = ("both", "prior", "llm", "wm")
@@ -112,7 +110,8 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
 
     prior_weights: tuple[NonNegativeFloat, ...] = Field(default=(1.0, 0.0, 0.2, 5.0), min_length=1)
     """The weights of the prior's log-probs that training episodes try. The one with the best
-    discounted returns plays; before any episode, the first."""
+    discounted returns plays; before any episode, the first. With `variant=text` the lowest plays,
+    unless another clearly leads it in validation tasks."""
 
     language_learner: TeachingSettings | None = None
     """How the language model is fine-tuned on the planner's episodes; None: it stays as it is."""
@@ -126,6 +125,11 @@ class GuidedPlannerSettings(FleetSettings, RankSettings, PlannerSettings):
     def has_both_priors(self) -> bool:
         """Whether a language model follows a warm start; see ``phases.py``."""
         return self.warm_start is not None and self.language is not None
+
+    @property
+    def validates_prior(self) -> bool:
+        """Whether validation tasks decide the prior's weight; see ``validated_search.py``."""
+        return self.variant == "text" and self.warm_start is None
 
     @property
     def seeks_wins(self) -> bool:
@@ -293,16 +297,6 @@ class LearnedPriorActor(GuidedPlannerActor):
         super().__init__(*args, **kwargs)
         self._learned, self._is_alone = learned, alone
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
-        """Also draw whether a training episode is sampled from the prior, without a search."""
-        super().begin(position, turns, stream)
-        profile = self._policy.profile
-        needs_wins = self._settings.seeks_wins and profile.has_rare_wins and profile.lacks_gains
-        if needs_wins and not self._policy.route and stream.random() < _SAMPLED_SHARE:
-            self._plays[position.slot].exploration = Exploration(
-                epsilon=1.0, is_random=True, samples_prior=True, is_by_scores=False
-            )
-
     def ask_prior(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
     ) -> list[ActionScores]:
@@ -362,7 +356,7 @@ class GuidedPlannerAgent(PlannerAgent):
             raise ConfigError(f"mode is {', '.join(_MODES)}; got `{mode}`")
         state = read_json(place / WEIGHTS_FILE)
         if prior_weight is None:
-            prior_weight = PriorWeights(stored.prior_weights, state).best
+            prior_weight = state["best"]
         if not 0 <= prior_weight < np.inf:
             raise ConfigError(f"prior_weight is a number from 0; got {prior_weight}")
         self._weights, self._mode = PriorWeights((prior_weight,)), mode
@@ -371,14 +365,18 @@ class GuidedPlannerAgent(PlannerAgent):
         super().__init__(folder=folder, **kwargs)
 
     def _load_prior(self, stored: GuidedPlannerSettings, place: Path, state: Any) -> None:
-        self._prior: LanguagePrior | None = None
+        self._prior: LanguagePrior | LearnedPrior | None = None
         mode = self._mode
         language, taught = resolve_language(stored, state), trained_model(place)
         if mode == "llm" or (taught and language.kind == "own"):
             self._prior = load_own_prior(str(taught or language.model))
         elif language.is_learned:
-            self.text_prior = learned = LearnedPrior(language)
-            learned.load_policy(place)
+            head = build_head(stored, language, place)
+            head.load_policy(place)
+            if head.reads_situation:
+                self._prior = head
+            else:
+                self.text_prior = head
         elif self._weights.best or mode == "prior":
             self._prior = make_prior(open_model(language.model), language)
 
@@ -404,6 +402,14 @@ def resolve_language(
         return language
     kind = state["kind"] if state else choose_kind(language, settings)
     return language.model_copy(update={"kind": kind})
+
+
+def build_head(
+    settings: GuidedPlannerSettings, language: LanguageSettings, policy: Path | None
+) -> LearnedPrior:
+    """Build an untrained head: one like that in ``policy``, or without it that of a new run."""
+    reads_situation = has_situation_head(policy) if policy else settings.variant == "text"
+    return SituationPrior(language) if reads_situation else LearnedPrior(language)
 
 
 def _smoothed_log(prior: Floats, share: float = _UNIFORM_SHARE) -> Floats:

@@ -34,7 +34,7 @@ from pz_agents.priorzero.text.trial import (
     play_trial,
 )
 from pz_agents.training.progress import Stage, announce
-from pz_agents.types import Trajectory
+from pz_agents.types import Stop, Trajectory
 from pz_envs.seeding import derive_seed
 
 _FEW_LOST = 2
@@ -90,7 +90,7 @@ class WithoutModel(_StudentPhase):
         """Let the other phase learn, and begin the teaching if the teacher is ready."""
         metrics = self._phase.learn(collected, step)
         self._student.note_words(collected[0])
-        is_ready = self._phase.has_converged() or step >= self._settings.steps_without_model
+        is_ready = self._phase.find_stop() or step >= self._settings.steps_without_model
         self._student.state.end_step(step, next_phase="teaching" if is_ready else None)
         return metrics
 
@@ -322,13 +322,18 @@ class GuidedSearch(_StudentPhase):
         last_step = self._last_step if self._settings.stop_early else self._settings.steps
         return Stage("run", last_step, episodes=self._settings.teaching.guided_episodes)
 
-    def has_converged(self) -> bool:
-        """Return whether the search with the model has had its steps, or is unlikely to lead."""
+    def find_stop(self) -> Stop | None:
+        """End the run once the search with the model has had its steps, or is unlikely to lead."""
+        if not self._settings.stop_early:
+            return None
         state = self._student.state
         leads = find_leads(state.outcomes)
         lost = sum(not outcome.won for outcome in state.outcomes.prior.values())
-        is_hopeless = is_behind(leads) or lost <= _FEW_LOST
-        return self._settings.stop_early and (is_hopeless or state.done >= self._last_step)
+        if is_behind(leads) or lost <= _FEW_LOST:
+            return Stop("plateau", "a gain has become unlikely: the guided search cannot lead")
+        if state.done >= self._last_step:
+            return Stop("plateau", "the guided search has taken its `teaching.guided_steps`")
+        return None
 
     @property
     def _last_step(self) -> int:

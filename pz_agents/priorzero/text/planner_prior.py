@@ -24,9 +24,10 @@ from pz_agents.priorzero.text.on_planner import (
     GuidedPlannerActor,
     GuidedPlannerSettings,
     LearnedPriorActor,
+    build_head,
     resolve_language,
 )
-from pz_agents.priorzero.text.prior_weights import PriorWeights
+from pz_agents.priorzero.text.prior_weights import ChosenWeight, PriorWeights
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.worldmodel.texts import Texts
 
@@ -49,13 +50,22 @@ class PlannerPrior:
         stored_weights: dict[str, Any] | None,
     ) -> None:
         self._settings, self.scorer = settings, scorer
-        self.weights = PriorWeights(settings.prior_weights, stored_weights)
+        kind = ChosenWeight if settings.validates_prior else PriorWeights
+        self.weights = kind(settings.prior_weights, stored_weights)
 
-    def build_actor(self, policy: Policy, texts: Texts, *, explore: bool) -> GuidedPlannerActor:
-        """Build the actor that searches with ``policy`` and this prior."""
-        parts, slots = (policy, texts, self._settings, self.weights), self._settings.slots
-        if isinstance(self.scorer, LearnedPrior):
-            return LearnedPriorActor(*parts, slots=slots, explore=explore, learned=self.scorer)
+    @property
+    def text_prior(self) -> LearnedPrior | None:
+        """The head, if it reads no situation, so that imagined states may ask it too."""
+        return self.head if self.head and not self.head.reads_situation else None
+
+    def build_actor(
+        self, policy: Policy, texts: Texts, *, explore: bool, weight: float | None = None
+    ) -> GuidedPlannerActor:
+        """Build the actor that searches with ``policy`` and this prior, or at another weight."""
+        weights = self.weights if weight is None else PriorWeights((weight,))
+        parts, slots = (policy, texts, self._settings, weights), self._settings.slots
+        if learned := self.text_prior:
+            return LearnedPriorActor(*parts, slots=slots, explore=explore, learned=learned)
         return GuidedPlannerActor(*parts, slots=slots, explore=explore, prior=self.scorer)
 
     def fit_head(
@@ -107,7 +117,7 @@ class ModelPrior(PlannerPrior):
             self._tuner = FineTuner(language.model, settings.language_learner, settings.seed)
         scorer: LanguagePrior | LearnedPrior
         if language.is_learned:
-            scorer = self.head = LearnedPrior(language)
+            scorer = self.head = build_head(settings, language, resumed and resumed / "policy")
             if resumed:
                 self.head.load(resumed)
             elif start := find_start(settings):
@@ -126,6 +136,8 @@ class ModelPrior(PlannerPrior):
         """Fit the head, if there is one, to ``new`` episodes that the planner has not stored."""
         if self.head is None or not new:
             return {}
+        if self.head.reads_situation:
+            return self.head.learn(new, [episode.instruction for episode in new], rng)
         view = planner.policy.view._replace(common=find_common_sentences([*planner.episodes, *new]))
         contexts = [join_tokens(view.begin(one.instruction).observe("", ())[0]) for one in new]
         return self.head.learn(new, contexts, rng)

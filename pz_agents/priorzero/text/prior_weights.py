@@ -64,3 +64,20 @@ class PriorWeights:
         mean = sums.sum() / total
         variance = max(squares.sum() / total - mean**2, 0.0)
         return (sums + mean) / (counts + 1), np.sqrt(variance / (counts + 1))
+
+
+class ChosenWeight(PriorWeights):
+    """Every episode plays with ``chosen``, which a validation sets. It begins as the lowest."""
+
+    def __init__(self, weights: Sequence[float], state: Mapping[str, Any] | None = None) -> None:
+        super().__init__(weights)
+        self.chosen: float = state["best"] if state else min(weights)
+
+    @property
+    def best(self) -> float:
+        """The chosen weight."""
+        return self.chosen
+
+    def draw(self, random: np.random.Generator) -> float:
+        """Return the chosen weight."""
+        return self.chosen

@@ -3,7 +3,7 @@
 The trainer holds a planner (world model, critic and replay buffer), a prior, and a list of phases:
 
     the run has              its prior         its phases
-    a language model         that model        search
+    a language model         that model        search; in PriorZero with a validation
     a warm start             the warm start    warm start, search
     both                     the warm start    warm start, search, teaching, guided search
 
@@ -40,6 +40,7 @@ from pz_agents.priorzero.text.on_planner import (
 from pz_agents.priorzero.text.phases import GuidedSearch, Teaching, WithoutModel
 from pz_agents.priorzero.text.planner_prior import ModelPrior, PlannerPrior, WarmStartPrior
 from pz_agents.priorzero.text.student import STATE_FILE, Student
+from pz_agents.priorzero.text.validated_search import ValidatedSearch
 from pz_agents.priorzero.text.with_model import load_taught_player
 from pz_agents.runtime import Runtime
 from pz_agents.types import Trajectory
@@ -80,7 +81,7 @@ class TextTrainer(ActingTrainer):
                 self.prior = WarmStartPrior(settings, resumed, self.warm_start.policy)
             else:
                 self.prior = ModelPrior(settings, resumed)
-            self.planner = PlannerLearner(settings, resumed, self.prior.head)
+            self.planner = PlannerLearner(settings, resumed, self.prior.text_prior)
             super().__init__(settings, folder, resumed, Texts())
             stack.callback(super().close)
             student = None
@@ -95,8 +96,11 @@ class TextTrainer(ActingTrainer):
                     runtime=runtime,
                     stack=stack,
                 )
-            self.phases = self._list_phases(student)
-            parts = self.planner, self.prior, self.warm_start, student
+            validated = None
+            if settings.validates_prior:
+                validated = ValidatedSearch(settings, self.planner, self.prior, resumed)
+            self.phases = [validated] if validated else self._list_phases(student)
+            parts = self.planner, self.prior, self.warm_start, student, validated
             self._saved_parts = [part for part in parts if part is not None]
             self._opened = stack.pop_all()
 
@@ -105,7 +109,7 @@ class TextTrainer(ActingTrainer):
         settings, planner = self.settings, self.planner
         if self.warm_start is None:
             # A model that is being fine-tuned gets all steps, however well the planner plays.
-            return [Search(lambda: not settings.trains_language and planner.has_converged())]
+            return [Search(lambda: None if settings.trains_language else planner.find_stop())]
         phases = [
             # A linear policy learns from rewards, and is then frozen.
             WarmUp(self.warm_start),
@@ -137,7 +141,7 @@ class TextTrainer(ActingTrainer):
         super().collect(step)
         self._collected_tokens = get_sampled_tokens(self.prior.scorer) - tokens_before
         if self._failures:
-            self._failures.observe(self._played)
+            self._failures.observe(self._played + self.phase.extra_episodes)
 
     def learn(self, step: int) -> dict[str, float]:
         """Count the episodes, take the search's updates in its phase, and let the phase learn."""

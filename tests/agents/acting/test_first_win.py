@@ -240,11 +240,11 @@ def follow_advice(settings, run):
     assert result.exit_code == 0, result.output
 
 
-def test_converged_run_trains_on(planner, tmp_path):
+def test_solved_run_trains_on(planner, tmp_path):
     settings, run = planner("Sign"), tmp_path / "run"
     train(settings, run)
     ending = read_ending(run, settings)
-    assert ending.reason == "converged"
+    assert ending.reason == "solved"
     follow_advice(settings, run)
     assert read_ending(run, settings) == Ending(2 * ending.step, "steps")
 

@@ -25,6 +25,7 @@ from pz_agents.planner.replay import Episode, View
 from pz_agents.planner.search import Root, expand_in_model, find_frontier, find_shallowest, search
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.world_model import Chance, Classes, Prediction, _branch
+from pz_agents.training.run import settings_of
 from pz_agents.worldmodel.texts import Texts
 
 
@@ -381,3 +382,29 @@ def test_the_notes_of_a_move_have_its_plan_and_the_imagined_state():
     assert choice.notes["values"] == pytest.approx({"a": 0.9, "b": 0.0})
     assert (choice.notes["plan"], choice.notes["imagined"]) == (["a", "b"], "y")
     assert choice.statistics["searched"] == 1
+
+
+def weigh_costs(episodes, **tuning):
+    values = {"algorithm": "planner", "env": "pz/NumberLine-v0", "tuning": tuning}
+    policy = policy_with(Profile(remembers=True, win_rate=0.1), **tuning)
+    return CriticLearner(policy, settings_of(values))._weigh_costs(episodes)
+
+
+def test_costs_on_the_way_to_a_win_count_by_the_win_rate():
+    lost = episode("xyz", "ab", [-0.5, 0.0], terminated=True)
+    won = episode("xyz", "ab", [-0.5, 1.0], terminated=True, won=True)
+    assert weigh_costs([lost, won]) == 0.1
+    assert weigh_costs([lost, won], ignore_losses=False) == 1
+    assert weigh_costs([lost]) == 1
+    assert weigh_costs([won, episode("xyz", "ab", [0.5, -0.5])]) == 1
+
+
+def test_weighed_costs_leave_the_penalty_of_a_defeat():
+    policy = policy_with(Profile(remembers=True, low=-2.0), trace=1.0, least_gap=0.0)
+    learner = CriticLearner(policy, settings_with())
+    lost = episode("xyz", "ab", [-0.5, -1.0], terminated=True)
+    graph, nodes = learner._rebuild(lost, False)
+    policy.evaluate(nodes)
+    full, weighed = (learner._reanalyse(lost, graph, nodes, 1.0, share) for share in (1.0, 0.1))
+    assert weighed[nodes[0]].values["a"] - full[nodes[0]].values["a"] == pytest.approx(0.45)
+    assert weighed[nodes[1]].values == {"b": -1.0}

@@ -223,7 +223,7 @@ def test_with_memory_waiting_until_the_turn_limit_is_worth_nothing():
     graph, nodes = learner._rebuild(waited, False)
     policy.evaluate(nodes)
     assert min(nodes[-1].q.values()) > 0
-    assert learner._reanalyse(waited, graph, nodes, 1.0)[nodes[1]].values == {"b": 0}
+    assert learner._reanalyse(waited, graph, nodes, 1.0, 1.0)[nodes[1]].values == {"b": 0}
 
 
 def test_lambda_returns_charge_no_exploring_command_to_the_one_before():
@@ -261,3 +261,13 @@ def test_the_profile_follows_the_game_s_instructions_returns_and_length():
 )
 def test_a_model_is_given_up_only_if_it_is_poor_and_does_not_improve(accuracies, has_failed):
     assert Record(accuracies).has_failed == has_failed
+
+
+def test_a_model_is_not_given_up_because_its_events_begin_to_count():
+    record = Record([0.0, 0.1, 0.5], events=59)
+    for right in 0, 0, 0, 1, 3:
+        record.add(others=[True] * 10, events=[n < right for n in range(10)])
+    assert not record.has_failed
+    for _ in range(5):
+        record.add(others=[True] * 10, events=[False] * 10)
+    assert record.has_failed

@@ -249,7 +249,7 @@ def test_a_run_stops_once_it_has_converged_and_another_starts_from_it(
     lines = run(tmp_path / "first", env=chain, verdict_episodes=0, seed=seed)
     expect(len(lines), ">", 4)
     expect(len(lines), "<", 15)
-    levels = [record.levelname for record in caplog.records if "has converged" in record.message]
+    levels = [record.levelname for record in caplog.records if "won nearly all" in record.message]
     assert levels == ["INFO"]
     assert run(tmp_path / "first", env=chain, verdict_episodes=0, seed=seed) == lines
     values = {"steps": 1, "updates": 1, "start_from": str(tmp_path / "first"), "seed": seed}

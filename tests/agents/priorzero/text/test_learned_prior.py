@@ -1,7 +1,6 @@
 """The learned prior, its encoder, and the planner as a language model's teacher."""
 
 import json
-from contextlib import closing
 
 import numpy as np
 import pytest
@@ -21,7 +20,6 @@ from pz_agents.priorzero.text.encoder import TextEncoder
 from pz_agents.priorzero.text.learned_prior import LearnedPrior
 from pz_agents.priorzero.text.on_planner import GuidedPlannerAgent
 from pz_agents.priorzero.text.prior_weights import discounted_returns
-from pz_agents.priorzero.text.trainer import TextTrainer
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
@@ -201,20 +199,3 @@ def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
     assert b"prior_loss" in (cut / "../metrics.jsonl").read_bytes()
     mode = "prior" if given["algorithm"] == "planner" else "llm"
     assert wins(load_agent(str(cut.parent), kwargs={"mode": mode})) == 10
-
-
-class RareLever(Levers):
-    """Like ``Levers``, but no command wins."""
-
-    def _advance(self, command):
-        return Outcome("Done.", 0.0, 0.0, terminated=True, success=False)
-
-
-def test_priorzero_samples_episodes_from_its_prior_while_wins_are_rare(cache, tmp_path):
-    given = {"algorithm": "priorzero", "env": f"{__name__}:RareLever", "episodes_per_step": 60}
-    with closing(TextTrainer(settings_of(SMALL | given), tmp_path, None)) as trainer:
-        trainer.collect(1)
-        trainer.learn(1)
-        trainer.collect(2)
-        (actor,) = trainer._explorers
-    assert 35 <= sum(play.exploration.samples_prior for play in actor.finished) <= 55

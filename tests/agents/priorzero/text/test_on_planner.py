@@ -76,7 +76,8 @@ def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
     cut = train(judged, tmp_path / "cut")
     for name in ("model.pt", "../metrics.jsonl"):
         assert (whole / name).read_bytes() == (cut / name).read_bytes()
-    assert b"llm_success_mean" in (cut / "../metrics.jsonl").read_bytes()
+    asked = b"llm_success_mean" if "preset" in given else b"validation/prior_lead"
+    assert asked in (cut / "../metrics.jsonl").read_bytes()
     played = play_held_out(
         load_trainer(judged.algorithm).player(cut), ERRANDS, 5, limits=Limits(turns=3), seed=0
     )

@@ -1,0 +1,169 @@
+"""The course of a phase: what its episodes have shown, and the rule that ends a search.
+
+The planner and PriorZero with its model of text both play validation tasks, without exploring. They
+are training tasks, and nothing learns from these episodes. The run ends
+
+- as `solved`, once the player wins them all and its wins get no better, or
+- at a `plateau`, once neither training nor validation has gained a standard error over a span of
+  steps. The span grows with the share of defeats, since there is more to gain.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from pz_agents.acting.actor import BaseActor
+from pz_agents.acting.collector import Played
+from pz_agents.acting.returns import BestReturns
+from pz_agents.acting.reward_scales import RewardScales
+from pz_agents.acting.warm_start.first_win import FirstWin, is_random
+from pz_agents.acting.warm_start.trend import MAX_SPAN, Trend
+from pz_agents.acting.warm_start.validation import TASKS, WIN_BONUS, Outcome, win_rate
+from pz_agents.types import Stop
+from pz_envs.seeding import derive_seed
+
+# The spans of ``Trend``.
+FRUITLESS_SPAN = 3
+_SEARCH_SPAN = 15
+_MIN_SEARCH_SPAN = 3
+_SPAN_CHARACTERS = 800_000
+"""Where a player wins most tasks already, a span ends after so much text: long texts are slow."""
+
+_SPAN_PER_DEFEATS, _LONG_SPAN_CHARACTERS = 100, 3_000_000
+"""A second span grows with the share of defeats, up to so much text. In small games with a final
+command, the networks left a plateau after up to 40 steps."""
+
+_SLOW_SEARCH_STEPS = 2
+"""A search of the shortest span gets so many steps to lead. In ALFWorld more have added nothing."""
+
+
+def list_validation_seeds(seed: int, number: int, count: int) -> list[int]:
+    """Return the ``count`` tasks of the validation with this number. They go round in a cycle."""
+    numbers = range(number * count, (number + 1) * count)
+    return [derive_seed(seed, "validate", n % TASKS) % 2**31 for n in numbers]
+
+
+class Course:
+    """The evidence of a run in so many ``games``.
+
+    Attributes:
+        trend: of the player's own training episodes in this phase.
+        first_wins: how it compares with random play in this phase, by game.
+        best_returns, scales: of the whole run, by game.
+        stop: why the search need not go on; None while it should.
+    """
+
+    def __init__(self, games: int) -> None:
+        self.best_returns = [BestReturns() for _ in range(games)]
+        self.scales = RewardScales()
+        self.stop: Stop | None = None
+        self.begin_phase()
+
+    def begin_phase(self) -> None:
+        """Forget the trends, since another player begins."""
+        self.trend, self._validation_trend = Trend(), Trend()
+        self.first_wins = [FirstWin() for _ in self.best_returns]
+
+    def share_out(self, actors: Sequence[BaseActor]) -> None:
+        """Tell each game's actor how often to play at random."""
+        is_rising = self.trend.is_rising(FRUITLESS_SPAN)
+        for actor, first_win in zip(actors, self.first_wins, strict=True):
+            actor.random_share = first_win.choose_share(is_rising=is_rising)
+
+    def record(
+        self, collected: Sequence[Sequence[Played]]
+    ) -> tuple[list[Played], list[list[float]]]:
+        """Add each game's training episodes; return the player's own, and normalized rewards."""
+        bonuses = []
+        for number, played in enumerate(collected):
+            whole, best = [one for one in played if one.error is None], self.best_returns[number]
+            for episode in whole:
+                best.add(episode.rewards, won=episode.won)
+            bonuses += [WIN_BONUS * bool(episode.success and best.wins_pay) for episode in whole]
+            if best.wins_pay:
+                self.first_wins[number].observe(whole)
+            else:
+                self.first_wins[number] = FirstWin()
+        episodes, rewards = [], []
+        for episode, bonus in zip(self.scales.normalize_episodes(collected), bonuses, strict=True):
+            if not is_random(episode):
+                episodes.append(episode)
+                rewards.append([*episode.rewards[:-1], episode.rewards[-1] + bonus])
+        if episodes:
+            self.trend.add(list(map(sum, rewards)), [bool(one.success) for one in episodes])
+        return episodes, rewards
+
+    def record_validation(self, episodes: Sequence[Played]) -> None:
+        """Add the search's whole validation episodes of a step."""
+        wins = [episode.won for episode in episodes]
+        self._validation_trend.add(list(map(float, wins)), wins)
+
+    def find_stop(
+        self,
+        episodes: Sequence[Played],
+        playing: Mapping[str, Outcome],
+        *,
+        is_memorized: bool = False,
+        warm_start_wins: float = 0.0,
+        plays_alone: bool = False,
+    ) -> Stop | None:
+        """Return why the search need not go on; None if it should.
+
+        Args:
+            episodes: those that ``record`` has returned for this step.
+            playing: the latest outcome of the run's agent in each validation task.
+            is_memorized: its wins may rest on a record of the training tasks, not on its networks.
+            warm_start_wins: the warm start's share of wins in these tasks.
+            plays_alone: the run's agent is the warm start.
+        """
+        trend = self.trend
+        wins_all = len(playing) >= TASKS and win_rate(playing) == 1
+        if wins_all and (plays_alone or not is_memorized):
+            are_wins_equal = len({one.reward for one in playing.values()}) <= len(self.first_wins)
+            if are_wins_equal or trend.has_plateau(_MIN_SEARCH_SPAN):
+                return Stop("solved", f"it wins all {len(playing)} validation tasks")
+            return None
+
+        states = (position.moment for episode in episodes for position in episode.positions)
+        characters = sum(len(s.observation) + sum(map(len, s.commands)) for s in states)
+        span = _SEARCH_SPAN
+        if wins_all or warm_start_wins >= 0.5:
+            span = min(max(_SPAN_CHARACTERS // characters, _MIN_SEARCH_SPAN), span)
+        if plays_alone and span == _MIN_SEARCH_SPAN:
+            if len(trend.returns) < _SLOW_SEARCH_STEPS:
+                return None
+            return _plateau(playing, f"{_SLOW_SEARCH_STEPS} steps of the slow search gave no lead")
+        patience = min(round(_SPAN_PER_DEFEATS * (1 - win_rate(playing))), MAX_SPAN)
+        long_span = max(min(patience, _LONG_SPAN_CHARACTERS // characters), span)
+        # Exploration can hide a gain from the returns of training, so validation counts too.
+        trends = [trend, self._validation_trend] if playing else [trend]
+        if any(one.is_rising(steps) for one in trends for steps in {span, long_span}):
+            return None
+        return _plateau(playing, f"the last {long_span} steps were no better than those before")
+
+    def state(self) -> dict[str, Any]:
+        """Return what ``load_state`` takes, as JSON can hold it."""
+        return {
+            "trend": asdict(self.trend),
+            "validation_trend": asdict(self._validation_trend),
+            "first_wins": list(map(asdict, self.first_wins)),
+            "best_returns": list(map(asdict, self.best_returns)),
+            "scales": self.scales.largest,
+            "stop": self.stop,
+        }
+
+    def load_state(self, state: Mapping[str, Any]) -> None:
+        """Go on from ``state``."""
+        self.trend = Trend(**state["trend"])
+        self._validation_trend = Trend(**state["validation_trend"])
+        self.first_wins = [FirstWin(**game) for game in state["first_wins"]]
+        self.best_returns = [BestReturns(**game) for game in state["best_returns"]]
+        self.scales = RewardScales(state["scales"])
+        self.stop = Stop(*state["stop"]) if state["stop"] else None
+
+
+def _plateau(playing: Mapping[str, Outcome], evidence: str) -> Stop:
+    text = f"a gain has become unlikely: {evidence}"
+    if wins := sum(outcome.won for outcome in playing.values()):
+        text += f". It wins {wins} of {len(playing)} validation tasks"
+    return Stop("plateau", text)
