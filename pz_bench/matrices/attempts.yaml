@@ -30,4 +30,4 @@ published:
     scores: {Within 1: 11.1, Within 2: 100.0, Lock: 100.0}
   - system: best without memory
     source: Exact, over all nine codes
-    scores: {Within 1: 11.1, Within 2: 21.0, Lock: 29.8}
+    scores: {Within 1: 11.1, Within 2: 21.0, Lock: 29.8, "No memory, 2": 21.0, "No memory, 3": 29.8}
