@@ -139,6 +139,7 @@ def test_training_with_earlier_defaults_is_taken_and_marked():
     assert plan(GRPO | {"episodes": 20}, fresh=["defaults"])[0].trains
 
 
+@pytest.mark.slow
 def test_more_episodes_train_neither_sft_nor_what_follows_it():
     row = GRPO | {"sft": {"steps": 1, "groups_per_step": 1}, "best": True, "episodes": 1}
     before = measure(plan(row))
@@ -157,12 +158,14 @@ def test_more_episodes_train_neither_sft_nor_what_follows_it():
     assert all(job.trains for job in plan(row | {"episodes": 4}, fresh=["sft"]) if not job.source)
 
 
+@pytest.mark.slow
 def test_rows_that_differ_in_their_scoring_train_once():
     rows = [GRPO | {"episodes": 1, "agent_kwargs": {"temperature": value}} for value in (0, 1)]
     measure(plan(*rows))
     assert count_trainings() == 1
 
 
+@pytest.mark.slow
 def test_stopped_training_goes_on_under_other_scoring(monkeypatch):
     def stop(self, phase, done, total, **unused):
         raise KeyboardInterrupt
@@ -177,6 +180,7 @@ def test_stopped_training_goes_on_under_other_scoring(monkeypatch):
     assert stopped.read_text().splitlines() == [first]
 
 
+@pytest.mark.slow
 def test_taken_training_keeps_the_record_of_its_files(capsys):
     Path("memo.py").write_text(LEARNER)
     Path("hint.txt").write_text("left")
@@ -199,6 +203,7 @@ def test_trained_column_plays_the_longest_verdict():
     assert expand(load_matrix({"rows": [GRPO | {"episodes": 2}]}))[0].episodes == 2
 
 
+@pytest.mark.slow
 def test_new_training_is_not_held_to_a_small_table(capsys):
     assert main(shlex.split(f"run -a random -e {LINE}")) == 0
     capsys.readouterr()

@@ -65,6 +65,7 @@ def collect(text):
 
 
 @pytest.mark.parametrize("folder", FOLDERS)
+@pytest.mark.slow
 def test_next_steps_of_a_stopped_run(paste, folder):
     with pytest.raises(KeyboardInterrupt) as stopped:
         pz_agents.train(
@@ -89,6 +90,7 @@ def test_next_steps_of_a_stopped_run(paste, folder):
 
 
 @pytest.mark.parametrize("folder", FOLDERS)
+@pytest.mark.slow
 def test_next_steps_of_a_run_on_a_file(paste, folder):
     rows = "".join(f"{number} + 1?,{number + 1}\n" for number in range(30))
     Path("a, b.csv").write_text(f"question,answer\n{rows}")
@@ -100,6 +102,7 @@ def test_next_steps_of_a_run_on_a_file(paste, folder):
     assert checkpoint.policy_step(Path(folder, "policy")) == 2
 
 
+@pytest.mark.slow
 def test_next_steps_name_another_store(paste):
     runs = "--runs 'my store, 2'"
     steps = collect(paste(f"pz-bench run -a random,expert -e pz/Lock-v0 --limit 1 {runs}", code=3))
@@ -111,6 +114,7 @@ def test_next_steps_name_another_store(paste):
     assert "1 done" in paste(refusal.partition("cells: ")[2])
 
 
+@pytest.mark.slow
 def test_read_only_run_is_shown_without_its_page(paste, monkeypatch):
     pz_agents.train(**LEARN, steps=1, out="theirs/run")
     monkeypatch.setattr(os, "access", lambda path, mode, **unused: "theirs" not in str(path))
