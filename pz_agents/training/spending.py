@@ -158,13 +158,15 @@ class RunMeter(LedgerMeter):
         super().__init__(folder, without_address(spec), log, earlier, PaidReplies(spec, folder))
         self._is_in_bill = False
 
-    def record_request(self, most: Spending) -> contextlib.AbstractContextManager[None]:
+    @contextlib.contextmanager
+    def record_request(self, most: Spending) -> Iterator[None]:
         """Record a request. Before the first, the run's file gets the limit and the price."""
         if not self._is_in_bill and self._account not in _read_settled(self._folder).models:
             with self._refusing():
                 self._store(Spending())
         self._is_in_bill = True
-        return super().record_request(most)
+        with super().record_request(most):
+            yield
 
     def _reserve(self, worst: FindWorst) -> contextlib.AbstractContextManager[None]:
         """Wait until the run's limit has room; raise ``LimitReachedError`` if it is spent."""

@@ -158,7 +158,7 @@ def _is_untrained(matrix: Tensor, token: int) -> bool:
 
 def _find_twins(matrix: Tensor, token: int) -> tuple[Tensor, bool]:
     """Return which other rows [V] are twins of a token's, and whether it is the mean or zeros."""
-    row, parts = matrix[token].float(), matrix.split(_CHUNK)
+    row, parts = matrix[token].float(), torch.split(matrix, _CHUNK)
     distances = torch.cat([(part.float() - row).norm(dim=1) for part in parts])
     mean = torch.stack([part.float().sum(0) for part in parts]).sum(0) / len(matrix)
     usual = float(distances.median())
