@@ -1,4 +1,5 @@
 # make bench   install, train the six methods briefly, and print their table
+# make games   measure what the table `games` lacks, and publish it
 # make test    install, run ruff and the quick tests of the core folders
 # make test-fast  the quick tests of all folders
 # make test-part PART=bench   the quick and slow tests of one part; see .ci/run
@@ -27,7 +28,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench test test-all test-part test-remaining test-fast test-slow test-published test-published-if-changed test-combinations test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
+.PHONY: bench games test test-all test-part test-remaining test-fast test-slow test-published test-published-if-changed test-combinations test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -46,6 +47,14 @@ bench: $(FOR_BENCH)
 	@$(BIN)/pz-bench run --matrix small-grid --suite quickstart --out runs/leaderboards
 	@echo "published, with three seeds and longer training: leaderboards/grid.md"
 	@echo "add your row to that table: $(BIN)/pz-bench add ./my_agent.py"
+
+# A trained cell runs again if a file of its working folder changes, so it gets one with only the games.
+games: $(INSTALLED)
+	@$(BIN)/pz-bench merge leaderboards/games.tar.xz --runs runs/games-store
+	@mkdir -p runs/games/benchmarks && ln -sfn ../../../benchmarks/games runs/games/benchmarks/games
+	@cd runs/games && ../../$(BIN)/pz-bench run --matrix games --runs ../games-store --out ../leaderboards
+	@$(BIN)/pz-bench pack leaderboards/games.tar.xz --suite games --runs runs/games-store
+	@$(BIN)/python tools/leaderboards.py games
 
 test test-fast: SELECTED := not slow and not sweep
 test-slow: SELECTED := slow and not published and not sweep

@@ -175,6 +175,10 @@ questions:
       - zeroshot · HuggingFaceTB/SmolLM2-1.7B-Instruct
       - zeroshot · HuggingFaceTB/SmolLM2-360M-Instruct
     answer: Yes, as many as published. In DAPO-Math it does not beat the most frequent answer. The grader [makes few errors](benchmarks/README.md#errors-of-the-math-grader).
+  - suite: games
+    question: Do the defaults learn new games?
+    game: Small games
+    answer: The planner and PriorZero learn those tried, with one seed.
   - suite: attempts
     question: Does GRPO learn from its own attempts?
     game: Lock with three attempts, a game built for it
