@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pz_envs.errors import DataError
 
-FORMAT_VERSION = 13
+FORMAT_VERSION = 14
 """The format that this release writes."""
 CACHE_FORMAT = 3
 """The format in which caches last changed. They keep it, so that releases can share them."""

@@ -41,13 +41,13 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    *itertools.product([f"format-{number}" for number in range(6, 14)], ["exploring"]),
+    *itertools.product([f"format-{number}" for number in range(6, 15)], ["exploring"]),
     ("format-8", "recommended"),
     *itertools.product(
-        [f"format-{number}" for number in range(9, 14)], ["recommended", "warm-text"]
+        [f"format-{number}" for number in range(9, 15)], ["recommended", "warm-text"]
     ),
     *itertools.product([f"format-{number}" for number in range(9, 13)], ["warm-latent"]),
-    *itertools.product(["format-12", "format-13"], ["muon"]),
+    *itertools.product(["format-12", "format-13", "format-14"], ["muon"]),
 ]
 LAST = Path("checkpoints/step_000002")
 
