@@ -96,7 +96,9 @@ def test_new_python_keeps_old_cells(tmp_path):
     before = read_episodes()
     runpy.run_path(str(tmp_path / "exp.py"), run_name="__main__")
     assert len(before) == 2
-    assert before.items() < read_episodes().items()
+    # Another Python than the sample's has other bytecode, so it may add cells.
+    assert before.items() <= read_episodes().items()
+    assert len(pz_bench.load("live", runs="live").episodes()) == 6
 
 
 def test_a_packed_store_has_all_scores():
