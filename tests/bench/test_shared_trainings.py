@@ -29,6 +29,8 @@ from pathlib import Path
 
 
 class Memo:
+    hint = ""
+
     def act(self, turns):
         return [turn.info["admissible_commands"][0] for turn in turns]
 
@@ -36,10 +38,10 @@ class Memo:
         self.hint = Path("hint.txt").read_text()
 
     def save(self, folder):
-        (folder / "memo.txt").write_text("0")
+        (folder / "memo.txt").write_text(self.hint)
 
     def load(self, folder):
-        pass
+        self.hint = (folder / "memo.txt").read_text()
 """
 
 

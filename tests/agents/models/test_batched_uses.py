@@ -259,7 +259,8 @@ def test_learned_prior_reads_the_commands_of_all_tasks_together(
     encoder._load_lower_half.cache_clear()
     pairs = [(f"Task {task}", command) for task in range(16) for command in ("walk", "wait")]
     vectors = encoder.TextEncoder(model)(pairs)
-    assert (vectors.shape, counter.passes, counter.repeated) == ((32, 32), 2, 0)
+    assert vectors.shape == (32, 32)
+    assert (counter.passes, counter.repeated) == (1 + 2, 0)  # the first measures a page
     monkeypatch.delenv("PZ_SAMPLER")
     encoder._load_lower_half.cache_clear()
     compiled = b"".join(encoder.TextEncoder(model)._encode(pairs))
