@@ -53,7 +53,8 @@ games: $(INSTALLED)
 	@$(BIN)/pz-bench merge leaderboards/games.tar.xz --runs runs/games-store
 	@mkdir -p runs/games/benchmarks && ln -sfn ../../../benchmarks/games runs/games/benchmarks/games
 	@cd runs/games && ../../$(BIN)/pz-bench run --matrix games --runs ../games-store --out ../leaderboards
-	@$(BIN)/pz-bench pack leaderboards/games.tar.xz --suite games --runs runs/games-store
+	@rm -f runs/games.tar.xz && $(BIN)/pz-bench pack runs/games.tar.xz --suite games --runs runs/games-store
+	@mv runs/games.tar.xz leaderboards/
 	@$(BIN)/python tools/leaderboards.py games
 
 test test-fast: SELECTED := not slow and not sweep
