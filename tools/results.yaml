@@ -178,7 +178,7 @@ questions:
   - suite: games
     question: Do the defaults learn new games?
     game: Small games
-    answer: In three games, with one seed, the planner and PriorZero do.
+    answer: In five games, the planner and PriorZero do.
   - suite: attempts
     question: Does GRPO learn from its own attempts?
     game: Lock with three attempts, a game built for it

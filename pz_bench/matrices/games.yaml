@@ -4,20 +4,18 @@ name: games
 title: Three methods in small new games
 question: Do the planner, PriorZero and GRPO learn a user's game with their defaults?
 answer: >-
-  In Clinic, the planner wins {planner @ Clinic} % and PriorZero {priorzero @ Clinic} %. In Mechanic
-  they win {planner @ Mechanic} and {priorzero @ Mechanic} %, and in Sandwich {planner @ Sandwich} and
-  {priorzero @ Sandwich} %. So far the table has one seed of these three games, and lacks GRPO and
-  the uniform prior.
+  The planner wins {planner @ MergeQueue} % in MergeQueue and {planner @ Clinic} % in Clinic, and PriorZero
+  {priorzero @ MergeQueue} and {priorzero @ Clinic} %. In Courier PriorZero wins {priorzero @ Courier} %, and
+  {no search @ Courier} % without MCTS. GRPO, the uniform prior and the further games are not measured yet.
 tables:
   - title: Five games, with PriorZero's controls
     columns: [MergeQueue, Clinic, Mechanic, Courier, Sandwich]
     training: true
     note: >-
       The defaults were tuned on these games, with other seeds but for one correction in MergeQueue.
-      "uniform prior" is trained with the
-      prior's weight 0, and "no search" plays PriorZero's run without MCTS. Clinic and Mechanic have
-      hidden facts, so they are never searched. Only MergeQueue and Clinic hold tasks out. Ranks
-      ignore the budgets.
+      "uniform prior" is trained with the prior's weight 0, and "no search" plays PriorZero's run
+      without MCTS. Clinic and Mechanic have hidden facts, so they are never searched. Only
+      MergeQueue and Clinic hold tasks out. Ranks ignore the budgets.
   - title: Further games
     columns: [Boxes, Pharmacy, Library, Wires, PostOffice, Taxi, Rule, Memory, Prose, Chain,
               Planning, Chance, Numbers, LateReward]
