@@ -247,6 +247,15 @@ def _replies_of_test(_replies_of_file: None):
 
 
 @pytest.fixture(autouse=True)
+def _stop_journal():
+    """A cell that was measured in this process leaves its journal on, which later runs inherit."""
+    from pz_envs._file_journal import stop_journal
+
+    yield
+    stop_journal()
+
+
+@pytest.fixture(autouse=True)
 def _small_models_on_the_card(request: pytest.FixtureRequest) -> None:
     """Let the small models of a test marked ``gpu`` take the card, also in its child processes."""
     if request.node.get_closest_marker("gpu") is not None:

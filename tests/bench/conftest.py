@@ -9,7 +9,6 @@ import pytest
 
 from pz_bench.cell import CellSpec
 from pz_bench.store import CellResult, EpisodeRecord
-from pz_envs._file_journal import stop_journal
 from pz_envs.seeding import evaluation_seed
 
 MakeCell = Callable[..., CellResult]
@@ -71,10 +70,3 @@ def make_cell() -> MakeCell:
         )
 
     return make
-
-
-@pytest.fixture(autouse=True)
-def _stop_journal():
-    """A cell that was measured in this process leaves its journal on, which later cells inherit."""
-    yield
-    stop_journal()

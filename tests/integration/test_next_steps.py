@@ -42,6 +42,7 @@ SMALL = "--model tiny --steps 1 --set groups_per_step=1 --set group_size=2 --set
 def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "400")
+    monkeypatch.setenv("PATH", os.path.dirname(sys.executable), prepend=os.pathsep)
     Path("memo.py").write_text(MEMO)
 
 
