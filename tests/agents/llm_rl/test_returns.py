@@ -255,6 +255,7 @@ def test_workers_get_the_archive_and_the_algorithms_own_state(micro, tmp_path):
 @pytest.mark.parametrize(
     ("env", "kwargs", "reason"),
     [(UNSAVED, {}, "has no snapshots"), (CAVE, {"chance": True}, "has chance")],
+    ids=["no snapshots", "chance"],
 )
 def test_unfit_game_trains_as_before_and_says_why(micro, tmp_path, caplog, env, kwargs, reason):
     given = {"env_kwargs": kwargs, "steps": 2, "group_size": 4}
