@@ -89,15 +89,17 @@ def test_live_objects_load_in_a_new_python():
     assert actions == {"up": "+", "down": "-"}
 
 
-def test_new_python_keeps_old_cells(tmp_path):
+def test_new_python_keeps_old_cells(tmp_path, request):
     def read_episodes():
         return {path: path.read_bytes() for path in Path("live").glob("*/episodes.jsonl")}
 
     before = read_episodes()
     runpy.run_path(str(tmp_path / "exp.py"), run_name="__main__")
     assert len(before) == 2
-    # Another Python than the sample's has other bytecode, so it may add cells.
-    assert before.items() <= read_episodes().items()
+    if request.node.callspec.id == "format-14":  # written by this Python, so both cells are found
+        assert before == read_episodes()
+    else:
+        assert before.items() < read_episodes().items()
     assert len(pz_bench.load("live", runs="live").episodes()) == 6
 
 
