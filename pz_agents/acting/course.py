@@ -1,11 +1,6 @@
-"""The course of a phase: what its episodes have shown, and the rule that ends a search.
+"""The course of a phase: what its episodes have shown, and when ``stopping.py`` ends a search.
 
-The planner and PriorZero with its model of text both play validation tasks, without exploring. They
-are training tasks, and nothing learns from these episodes. The run ends
-
-- as `solved`, once the player wins them all and its wins get no better, or
-- at a `plateau`, once neither training nor validation has gained a standard error over a span of
-  steps. The span grows with the share of defeats, since there is more to gain.
+The span of a plateau grows with the share of defeats, since there is more to gain.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,15 +12,16 @@ from pz_agents.acting.collector import Played
 from pz_agents.acting.returns import BestReturns
 from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.acting.warm_start.first_win import FirstWin, is_random
-from pz_agents.acting.warm_start.trend import MAX_SPAN, Trend
-from pz_agents.acting.warm_start.validation import TASKS, WIN_BONUS, Outcome, win_rate
+from pz_agents.acting.warm_start.validation import WIN_BONUS, Outcome, win_rate
+from pz_agents.training import stopping
+from pz_agents.training.stopping import MIN_SPAN, TASKS
+from pz_agents.training.trend import MAX_SPAN, Trend
 from pz_agents.types import Stop
 from pz_envs.seeding import derive_seed
 
 # The spans of ``Trend``.
 FRUITLESS_SPAN = 3
 _SEARCH_SPAN = 15
-_MIN_SEARCH_SPAN = 3
 _SPAN_CHARACTERS = 800_000
 """Where a player wins most tasks already, a span ends after so much text: long texts are slow."""
 
@@ -116,30 +112,26 @@ class Course:
             warm_start_wins: the warm start's share of wins in these tasks.
             plays_alone: the run's agent is the warm start.
         """
-        trend = self.trend
-        wins_all = len(playing) >= TASKS and win_rate(playing) == 1
+        trend, outcomes = self.trend, playing.values()
+        wins_all = stopping.wins_all(outcomes)
         if wins_all and (plays_alone or not is_memorized):
-            are_wins_equal = len({one.reward for one in playing.values()}) <= len(self.first_wins)
-            if are_wins_equal or trend.has_plateau(_MIN_SEARCH_SPAN):
-                return Stop("solved", f"it wins all {len(playing)} validation tasks")
-            return None
+            return stopping.find_solved(outcomes, trend, len(self.first_wins))
 
         states = (position.moment for episode in episodes for position in episode.positions)
         characters = sum(len(s.observation) + sum(map(len, s.commands)) for s in states)
         span = _SEARCH_SPAN
         if wins_all or warm_start_wins >= 0.5:
-            span = min(max(_SPAN_CHARACTERS // characters, _MIN_SEARCH_SPAN), span)
-        if plays_alone and span == _MIN_SEARCH_SPAN:
+            span = min(max(_SPAN_CHARACTERS // characters, MIN_SPAN), span)
+        if plays_alone and span == MIN_SPAN:
             if len(trend.returns) < _SLOW_SEARCH_STEPS:
                 return None
-            return _plateau(playing, f"{_SLOW_SEARCH_STEPS} steps of the slow search gave no lead")
+            evidence = f"{_SLOW_SEARCH_STEPS} steps of the slow search gave no lead"
+            return stopping.stop_at_plateau(outcomes, evidence)
         patience = min(round(_SPAN_PER_DEFEATS * (1 - win_rate(playing))), MAX_SPAN)
         long_span = max(min(patience, _LONG_SPAN_CHARACTERS // characters), span)
         # Exploration can hide a gain from the returns of training, so validation counts too.
         trends = [trend, self._validation_trend] if playing else [trend]
-        if any(one.is_rising(steps) for one in trends for steps in {span, long_span}):
-            return None
-        return _plateau(playing, f"the last {long_span} steps were no better than those before")
+        return stopping.find_plateau(outcomes, trends, {span, long_span})
 
     def state(self) -> dict[str, Any]:
         """Return what ``load_state`` takes, as JSON can hold it."""
@@ -160,10 +152,3 @@ class Course:
         self.best_returns = [BestReturns(**game) for game in state["best_returns"]]
         self.scales = RewardScales(state["scales"])
         self.stop = Stop(*state["stop"]) if state["stop"] else None
-
-
-def _plateau(playing: Mapping[str, Outcome], evidence: str) -> Stop:
-    text = f"a gain has become unlikely: {evidence}"
-    if wins := sum(outcome.won for outcome in playing.values()):
-        text += f". It wins {wins} of {len(playing)} validation tasks"
-    return Stop("plateau", text)

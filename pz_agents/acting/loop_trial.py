@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from pz_agents.acting.returns import lead_z
+from pz_agents.training.trend import lead_z
 
 _WINDOW = 512
 _MIN_SHARE, _MAX_SHARE = 0.05, 0.5

@@ -1,12 +1,8 @@
 """Which rewards a method learns from, and how returns are compared."""
 
-import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
-
-import numpy as np
-from numpy.typing import NDArray
 
 
 def learned_reward(reward: float, score_gain: float) -> float:
@@ -56,9 +52,3 @@ class BestReturns:
     def wins_pay(self) -> bool:
         """Whether to seek wins. It is false where the rewards, say negated ones, punish them."""
         return self.has_prize or self.win is None or self.other is None or self.win >= self.other
-
-
-def lead_z(first: NDArray[np.float64], second: NDArray[np.float64]) -> float:
-    """Return the difference of two means in standard errors, with the pooled variance."""
-    variance = np.concatenate([first, second]).var() * (1 / len(first) + 1 / len(second))
-    return float(first.mean() - second.mean()) / math.sqrt(variance + 1e-18)

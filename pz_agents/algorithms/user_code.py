@@ -31,7 +31,8 @@ _RUN_METRICS = frozenset({
     "tokens", "sampled_tokens", "cut_replies", "invalid_actions", "truncated", "truncated_turns",
     "truncated_tokens", "truncated_time", "failed", "staleness", "stale_groups", "cached_share",
     "loss", "entropy", "correction", "grad_norm", "learning_rate", "skipped_updates",
-    "out_of_memory", "seconds", "rollout_seconds", "learn_seconds",
+    "out_of_memory", "seconds", "rollout_seconds", "learn_seconds", "replayed_rows",
+    "validation_success",
 })  # fmt: skip
 """What a run measures itself. Its curves, schedules and stops read these."""
 

@@ -49,8 +49,8 @@ def describe_work(plan: Plan, tokenizer: str | None, usd_per_hour: float | None)
     yield "The ranges are estimates, not limits. They leave out start-up and evaluations."
     if work.sampled.high and load_algorithm(settings.algorithm).program is not single:
         yield f"What {settings.algorithm} plays beside its batches is left out too."
-    if settings.minutes is not None or settings.early_stopping:
-        yield "`minutes` or `early_stopping` may end the run before its last step."
+    if settings.minutes is not None or settings.stop_early or settings.early_stopping:
+        yield "`minutes`, `stop_early` or `early_stopping` may end the run before its last step."
     yield from (f"{note.rstrip('.')}." for note in work.notes)
     if not cards and plan.gpus:
         yield "No time: no rates of such a card are known. On one, run: pz-agents doctor speed"

@@ -80,11 +80,18 @@ def check_conflicts(settings: TrainSettings) -> None:
     _check_expert(settings)
     _check_agent(settings)
     _check_update(settings)
+    if settings.replay_wins:
+        _check_replay(settings)
     check_metric(
         settings.early_stopping,
         evaluates=settings.eval_episodes != 0,
         own_metrics=bool(settings.eval_metrics),
     )
+    if settings.stop_early and settings.datasets and imitates(settings.algorithm):
+        raise ConfigError(
+            f"`stop_early` plays validation tasks, and {settings.algorithm} only imitates the rows "
+            "of a data set; set early_stopping.metric=eval_loss and early_stopping.mode=min"
+        )
     if getattr(options, "teacher_model", None) == "":
         from pz_agents.algorithms.distill import NO_TEACHER
 
@@ -165,6 +172,17 @@ def _check_update(settings: TrainSettings) -> None:
         raise ConfigError(
             f"`uniform_kl` ({settings.uniform_kl:g}) is for RL, and {settings.algorithm} does not "
             "learn from rewards; set it to 0"
+        )
+
+
+def _check_replay(settings: TrainSettings) -> None:
+    """Raise where an old row's advantage would mean nothing to the loss."""
+    has_form = getattr(algorithm_options(settings), "form", "simple") != "simple"
+    has_critic = load_algorithm(settings.algorithm).critic is not None
+    if has_form or has_critic or not learns_from_rewards(settings.algorithm):
+        raise ConfigError(
+            f"`replay_wins` weighs a win by its advantage in its group, and this run of "
+            f"{settings.algorithm} has none; set it to false, or take grpo"
         )
 
 

@@ -32,15 +32,16 @@ from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, evaluate, summarize
 from pz_agents.rollout.request_log import floor_stopped
-from pz_agents.rollout.set_aside import SetAside, set_tasks_aside
+from pz_agents.rollout.set_aside import FAR_SEED, SetAside, set_tasks_aside
 from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent
 from pz_agents.sdk.loading import open_agent
 from pz_agents.training.settings import TrainSettings, algorithm_options, name_model_device
+from pz_agents.training.stopping import TASKS
 from pz_agents.types import Trajectory
 from pz_envs.attempts import Attempts
 from pz_envs.catalog import count_tasks, families, make_env, split_attempts
-from pz_envs.seeding import derive_seed
+from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import TextEnv, text_env
 
 if TYPE_CHECKING:
@@ -48,7 +49,8 @@ if TYPE_CHECKING:
 
 _GROUP_ID = re.compile(r"batch(\d+)/task(\d+)")
 _SET_ASIDE = 1000 * MAX_EPISODES
-"""Added to the number of an episode that plays a set-aside task, also in another process."""
+"""Added to the number of an episode that plays a training task without exploring, such as a
+set-aside one, also in another process."""
 
 
 class Player:
@@ -310,7 +312,7 @@ class Player:
             first, make, first_seed = index * MAX_EPISODES, None, None
             if is_set_aside:
                 make = self._make_env("train", environment)
-                first_seed = self._set_aside[index].first_seed
+                first_seed = self._set_aside[index].first_seed if self._set_aside else FAR_SEED
             elif settings.env == DATA_ENV:
                 make, first_seed = self._make_env("eval", environment), ORDERED
             result = evaluate(
@@ -324,6 +326,14 @@ class Player:
             )
             played += [replace(item, key=str(first + int(item.key))) for item in result.episodes]
         return played
+
+    def validate(self, play: Callable[[Sequence[int]], list[Trajectory]]) -> list[Trajectory]:
+        """Return the paid episodes of the run's validation tasks; ``play`` is ``play_held_out``."""
+        drawn = generator(self.settings.seed, "validate").choice(MAX_EPISODES, TASKS, replace=False)
+        firsts = (_SET_ASIDE + index * MAX_EPISODES for index in range(len(self.environments)))
+        played = play([first + int(number) for first in firsts for number in sorted(drawn)])
+        played.sort(key=lambda item: int(item.key))
+        return floor_stopped(self._pay(played, "train"))
 
     def _count_held_out(self, episodes: int | Literal["all"], environment: RunEnv) -> int:
         if episodes != "all":

@@ -13,6 +13,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms import ALGORITHMS, imitates, learns_from_rewards
@@ -27,7 +28,8 @@ from pz_agents.data.settings import DATA_ENV
 from pz_agents.learner.memory import advice, shortened_context
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, find_first_group
-from pz_agents.llm_rl.environments import evaluation_in
+from pz_agents.llm_rl.course import ROUND, Course
+from pz_agents.llm_rl.environments import evaluation_in, list_environments
 from pz_agents.llm_rl.episode_metrics import episode_metrics, share_of_identical_groups
 from pz_agents.llm_rl.fresh_start import drop_unused_fresh_model, resolve_fresh_model
 from pz_agents.llm_rl.publishing import Publisher
@@ -62,12 +64,14 @@ if TYPE_CHECKING:
     from pz_agents.learner.policy import PolicyUpdater, RowUpdater
     from pz_agents.learner.ranks import Team
     from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
+    from pz_agents.llm_rl.win_replay import WinReplay
     from pz_agents.models.protocol import LanguageModel
-    from pz_agents.types import Trajectory
+    from pz_agents.types import Stop, Trajectory
 
 
 Wait = Callable[[int, int], None]
 
+_WINS = "buffer/wins.npz"
 
 _logger = logging.getLogger(__name__)
 
@@ -109,10 +113,12 @@ class LanguageModelTrainer(Trainer):
         self.budget = FailureBudget()
         self._signs = RewardSigns()
         self._requests = RequestWarnings()
+        self._course = Course(len(list_environments(settings)))
         self.done = checkpoint.step_of(resumed) if resumed else 0
         with contextlib.ExitStack() as stack:
             self.store = stack.enter_context(_open_store(folder, resumed, _role(wait)))
             self._load_models(stack, loop)
+            self._replay = _make_replay(settings)
             explorer_folder = None if wait is None else folder / "weights"
             self.publisher = Publisher(self.learner, self.team, fleet, explorer_folder)
             # Whoever gave the loop may look at its model at any time.
@@ -301,10 +307,14 @@ class LanguageModelTrainer(Trainer):
         # With either setting, the learner allows for older weights already.
         if self.settings.correction == "none" and not self.settings.max_staleness:
             rows = [note_stale(row, self.policy.version) for row in rows]
+        replayed = self._replay.draw(step, episodes) if self._replay else []
         with seed_global_generators(seed, "loss", step):
-            update_metrics = update_policy(self.learner, step, rows)
+            update_metrics = update_policy(self.learner, step, [*rows, *replayed])
 
         self._is_committing = True
+        if self._replay:
+            self._replay.add(episodes, rows)
+            metrics["replayed_rows"] = float(len(replayed))
         self.policy.version = self.learner.updates
         for updater in self.updaters:
             updater.schedule.observe(metrics["reward"])
@@ -313,7 +323,22 @@ class LanguageModelTrainer(Trainer):
         self.store.ack(self._lease, step, self.settings.max_uses)
         self.done = step
         self.whole = [updater.state() for updater in self.updaters]
+        if self.settings.stop_early:
+            metrics |= self._follow_course(step)
         return metrics | update_metrics
+
+    def _follow_course(self, step: int) -> dict[str, float]:
+        """Record the step's episodes. After a round, validate the policy and return its wins."""
+        self._course.record(self._episodes)
+        if step % ROUND:
+            return {}
+        validated = self.collector.validate(self._held_out_player().play_held_out)
+        self._course.end_round(validated)
+        return {"validation_success": fmean(bool(episode.success) for episode in validated)}
+
+    def find_stop(self) -> Stop | None:
+        """Return why a run with `stop_early` need not go on."""
+        return self._course.stop if self.settings.stop_early else None
 
     def _probe_penalty(self, step: int) -> None:
         """Record, for the step's metrics and a table's page, whether the penalty has no effect."""
@@ -530,8 +555,12 @@ class LanguageModelTrainer(Trainer):
         if self.critic is not None:
             self.critic.save(folder)
             state["critic"] = self.critic.state()
+        if self.settings.stop_early:
+            state["course"] = self._course.state()
         write_tensors(folder / "training_state.pt", state)
         self.store.snapshot(folder / "buffer" / "experience.db", unspent=True)
+        if self._replay:
+            self._replay.save(folder / _WINS)
 
     def _load(self, resumed: Path) -> None:
         state = read_tensors(resumed / "training_state.pt")
@@ -539,6 +568,10 @@ class LanguageModelTrainer(Trainer):
         saved = {**state, "optimizer": optimizer, "state": state["learner"]}
         self.learner.resume(restore_saved(saved, self.learner.module, resumed / "policy"), resumed)
         self.state.read(resumed)
+        if self._replay:
+            self._replay.load(resumed / _WINS)
+        if "course" in state:
+            self._course.load_state(state["course"])
         if self.critic is not None:
             self.critic.load(resumed, state["critic"])
         budget = self.settings.max_tokens_per_microbatch
@@ -559,6 +592,13 @@ def update_policy(updater: PolicyUpdater, step: int, rows: Sequence[TrainRow]) -
     torch.manual_seed(derive_seed(updater.settings.seed, "learner", step))
     batch = updater.step_rows(rows)
     return updater.step_metrics(updater.take(batch, count_empty=True))
+
+
+def _make_replay(settings: TrainSettings) -> WinReplay | None:
+    from pz_agents.llm_rl.win_replay import WinReplay  # it loads torch
+
+    episodes = settings.groups_per_step * settings.group_size
+    return WinReplay(episodes, settings.seed) if settings.replay_wins else None
 
 
 def _role(wait: Wait | None) -> Role:

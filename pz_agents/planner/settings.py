@@ -21,8 +21,6 @@ class PlannerSettings(PlaySettings):
 
     own_algorithm: ClassVar[str] = "planner"
 
-    free: ClassVar[frozenset[str]] = PlaySettings.free | {"stop_early"}
-
     algorithm: str = "planner"
     """The training algorithm."""
 

@@ -12,6 +12,9 @@ from pz_agents.algorithms import short_name
 from pz_agents.methods import method_name
 from pz_agents.types import Step
 
+RL_ADDITIONS = {"return_to_states": "returns", "replay_wins": "replay"}
+"""What a name shows of the settings of a language model's RL."""
+
 _SEARCHES = ("planner", "unizero", "priorzero", "priorzero-ppo")
 _PRIOR_ALONE = ("prior", "llm", "zeroshot")
 """The values of an agent's `mode` with which the world model is not asked."""
@@ -49,8 +52,8 @@ def describe_variant(
     """
     method = method_name(settings)
     if method not in _SEARCHES:
-        name = short_name(method)
-        return Variant(f"{name} + returns" if settings.get("return_to_states") else name)
+        additions = (name for key, name in RL_ADDITIONS.items() if settings.get(key))
+        return Variant(" + ".join([short_name(method), *additions]))
     played_with = {**settings, **(agent_kwargs or {})}
     searches = _searches(played_with, imagined_steps, metrics or {})
     return Variant(_name_search(method, settings), searches)

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from pz_agents.rollout.episode import MakeEnv
 
 _MOST_SHARE = 0.2
-_FAR_SEED = 2**29
+FAR_SEED = 2**29
 """Below the seeds of held-out episodes."""
 
 
@@ -24,7 +24,7 @@ class SetAside(NamedTuple):
     @property
     def first_seed(self) -> int:
         """The environment seed of the first of these episodes; the others follow it."""
-        return _FAR_SEED - _FAR_SEED % self.tasks
+        return FAR_SEED - FAR_SEED % self.tasks
 
     def avoid(self, seed: int) -> int:
         """Return a training seed near ``seed`` whose task is not set aside."""

@@ -10,6 +10,7 @@ import functools
 import json
 import math
 import os
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, suppress
@@ -39,6 +40,9 @@ _COMPARED_TURNS, _ROUTE_TURNS = 10, 60
 
 _LISTED_TURNS = 3
 """Turns of each episode whose commands are listed beside an expert; listing can be slow."""
+
+_WORD, _TURN_WORDS = re.compile(r"\w+|[^\w\s]"), 12
+"""For a small model, playing a turn costs as much as reading so many words."""
 
 _SHAPED_TURNS = 4
 _FEWEST_TURNS, _USUAL_TURNS = 10, 30
@@ -133,6 +137,10 @@ class Game(NamedTuple):
         is_own = catalog.find(self.env).family in catalog.families()
         return not is_own and bool(self._look(_meets_unlisted_turn))
 
+    def count_work(self, max_turns: int) -> int:
+        """Return what the dearest of a few random episodes costs a small model, in words."""
+        return self._look(_count_work, max_turns) or _TURN_WORDS
+
     def open(self, *, listing: bool = True) -> closing[TextEnv]:
         """Make the game with its training tasks."""
         kwargs = {"admissible_commands": listing, **self.kwargs}
@@ -172,6 +180,15 @@ def _meets_unlisted_turn(game: Game) -> bool:
                     if _is_late():
                         return False
     return False
+
+
+def _count_work(game: Game, max_turns: int) -> int:
+    most = 0
+    with game.open() as env, suppress(Exception):  # as in ``_meets_unlisted_turn``
+        for moves in _play(env, max_turns, by_expert=False):
+            words = (len(_WORD.findall(move.observation)) + _TURN_WORDS for move in moves)
+            most = max(most, sum(words))
+    return most
 
 
 def _probe_traits(game: Game, turns: int) -> Traits:

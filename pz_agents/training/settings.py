@@ -82,7 +82,7 @@ class RunSettings(Settings):
             *("runtime", "workers", "engines", "learner_ranks", "colocate_all", "resources"),
             *("worker_seconds", "weights", "total_num_nodes", "vllm_required", "engine_memory"),
             *("smoke_run", "preset_gpus", "offload", "gradient_checkpointing", "fit_gpus"),
-            "minutes",
+            *("minutes", "stop_early"),
         )
     )
     """Settings that a resumed run may change, because no weight depends on them."""
@@ -552,6 +552,9 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """In one fixed game, start most groups in states that were reached before, and replay the best
     episode. A game without snapshots, or with chance, is trained as without it."""
 
+    replay_wins: bool = False
+    """While most episodes are lost, each step also imitates earlier wins."""
+
     concurrency: int = pydantic.Field(default=256, ge=1)
     """Episodes alive at once."""
 
@@ -567,8 +570,11 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """Which groups a step takes when more are stored than it needs: `fifo`, `latest`, `uniform`,
     or `priority` (newest weights first, less two steps for each use)."""
 
+    stop_early: bool = False
+    """Whether a run ends once it wins without exploration, or a gain has become unlikely."""
+
     early_stopping: EarlyStopping | None = None
-    """Stop when a metric no longer improves; off by default."""
+    """Stop when a metric of your choice no longer improves."""
 
     workers: int = pydantic.Field(default=0, ge=0)
     """Processes that play episodes, at least one per engine; 0: the main process plays (on Ray, one

@@ -29,7 +29,7 @@ class LatentSettings(PlaySettings):
 
     own_algorithm: ClassVar[str] = "unizero"
 
-    free: ClassVar[frozenset[str]] = RunSettings.free | {"device", "stop_early"}
+    free: ClassVar[frozenset[str]] = RunSettings.free | {"device"}
 
     variant: Literal["plain", "adventure", "improve", "new-tasks"] = "plain"
     """Which of pz's tables the defaults come from: `adventure` for one fixed game; for new tasks

@@ -245,7 +245,6 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     from pz_agents.algorithms import find_trainer
     from pz_agents.llm_rl.layout import fit_layout
     from pz_agents.llm_rl.modes import train_both
-    from pz_agents.training.ending import has_open_length
     from pz_agents.training.progress import current_stage
     from pz_agents.training.run import draws_plots
 
@@ -253,7 +252,7 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
         if (stage := current_stage()) and stage.then:
             progress(stage.name, step, stage.last_step, is_stage=True)
         else:
-            is_limit = bool(settings.minutes or (has_open_length(settings) and settings.stop_early))
+            is_limit = bool(settings.minutes or getattr(settings, "stop_early", False))
             progress("train", step, stage.last_step if stage else steps, is_limit=is_limit)
 
     settings, run = training_settings(spec), folder / store.TRAIN

@@ -12,6 +12,7 @@ from typing import Any
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.policy_records.play import record_of_settings
 from pz_agents.policy_records.runs import find_run_folder, read_run_settings
+from pz_agents.policy_records.variant import RL_ADDITIONS
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.verdict import match_env
@@ -19,7 +20,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_envs.files import write_atomic
 
-_SETTINGS = ("algorithm", "groups_per_step", "group_size", "max_turns", "return_to_states")
+_SETTINGS = ("algorithm", "groups_per_step", "group_size", "max_turns", *RL_ADDITIONS)
 
 
 def copy_training(spec: CellSpec, folder: Path) -> dict[str, Any]:

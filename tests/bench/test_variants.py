@@ -34,6 +34,7 @@ WARM_START = {"warm_start": {"steps": 44}}
         ("unizero", LATENT | {"tasks": {"depth": 2}}, "lookahead"),
         ("grpo", {"return_to_states": False}, "grpo"),
         ("grpo", {"return_to_states": True}, "grpo + returns"),
+        ("grpo", {"replay_wins": True}, "grpo + replay"),
         ("/mine/loss.py:MINE", {"return_to_states": True}, "loss.py:MINE + returns"),
     ],
 )

@@ -67,7 +67,7 @@ FACTORS = {
     "kl": {"loss": {"options.beta": 0.1}, "reward": {"kl_reward": 0.1, "kl_target": 0.001}},
     "passes": {"2x2": {"iterations": 2, "policy_update_steps": 2}},
     "advantages": {"turns": {"advantages_over": "turns", "malformed_penalty": 0.1}},
-    "returns": {"on": {"return_to_states": True}},
+    "returns": {"on": {"return_to_states": True}, "wins": {"replay_wins": True}},
     "reward": {
         "own": {"reward_function": "./mine.py:reward"},
         "both": {"reward_function": "./mine.py:reward", "env_reward": 0.5},

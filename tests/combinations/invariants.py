@@ -107,6 +107,7 @@ def check_training(trial):
         "agent=memory": lines[-1].get("agent/steps") == len(lines),
         "weights=lora": any(run.glob("policy/**/adapter_config.json")),
         "returns=on": "archive/" in " ".join(lines[-1]),
+        "returns=wins": "replayed_rows" in lines[-1],
         "eval=last": "eval_" in " ".join(lines[-1]),
         "eval=each": all("eval_" in " ".join(line) for line in lines),
         "stop=early": len(lines) == 3,

@@ -25,10 +25,11 @@ from pz_agents.acting.warm_start.instruction import find_boilerplate
 from pz_agents.acting.warm_start.learner import WarmLearner
 from pz_agents.acting.warm_start.policy import STATE_FILE, WarmPolicy
 from pz_agents.acting.warm_start.settings import WarmStartSettings
-from pz_agents.acting.warm_start.validation import TASKS, Validation, is_clear_lead, win_rate
+from pz_agents.acting.warm_start.validation import Validation, is_clear_lead, win_rate
 from pz_agents.migrate import upgrade_warm_start_phase
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.progress import Stage, announce
+from pz_agents.training.stopping import TASKS
 from pz_agents.types import Stop
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import make_env

@@ -19,9 +19,6 @@ WIN_BONUS = 1.0
 """Added to a won episode's normalized return, so that partial credit is not enough; unless
 the rewards punish wins (``BestReturns``)."""
 
-TASKS = 48
-"""Of each game."""
-
 MIN_LEAD_Z = 1.0
 """The search plays if it leads by more standard errors. A tie goes to the cheaper player."""
 

@@ -14,13 +14,14 @@ from pathlib import Path
 from pz_agents.acting.collector import Collector, Played, mean
 from pz_agents.acting.course import Course, list_validation_seeds
 from pz_agents.acting.phases import Phase
-from pz_agents.acting.warm_start.validation import TASKS, Validation, is_clear_lead, win_rate
+from pz_agents.acting.warm_start.validation import Validation, is_clear_lead, win_rate
 from pz_agents.models.size import SMALL_MODEL, count_parameters
 from pz_agents.planner.learner import PlannerLearner
 from pz_agents.priorzero.text.on_planner import GuidedPlannerSettings
 from pz_agents.priorzero.text.planner_prior import PlannerPrior
 from pz_agents.priorzero.text.prior_weights import ChosenWeight
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.stopping import TASKS
 from pz_agents.types import Stop
 from pz_agents.worldmodel.texts import Texts
 

@@ -22,6 +22,12 @@ from pz_agents.settings.rules.tasks import RECORDED, ROUTE_MODELS, require_model
 _FRESH_TURNS, _FEWEST_FRESH_STEPS = 3000, 80
 """A fresh model's steps, times the turns of the longest random episode; and its fewest steps."""
 
+_REPLAY_WORK, _FEWEST_REPLAY_STEPS = 50_000, 20
+"""With `replay_wins` a step costs more and teaches more. So the steps times ``count_work`` are
+limited too, which keeps a run below ten CPU-minutes."""
+
+_GRPO_FAMILY = ("grpo", "dr-grpo", "rloo", "gspo", "cispo", "dapo", "gigpo", "graphgpo")
+
 _MOST_SCORED = 100
 """The longest list of commands that is scored whole in every turn."""
 
@@ -107,12 +113,11 @@ def tuned_start(run: Draft) -> None:
     if values.get("choose") == "whole" and _is_sharded_trl(run):
         values["choose"] = True
     if tuning == "fresh":
-        probe, most = run.games[0].probe(), run.games.start.fresh_steps or values["steps"]
-        turns = min(probe.random_turns or probe.needed_turns, probe.limit, run["max_turns"])
-        steps = min(most, max(_FRESH_TURNS // (turns * run.games.attempts), _FEWEST_FRESH_STEPS))
+        if base_name(run["algorithm"]) in _GRPO_FAMILY:
+            run.fill_case("fresh", "replay")
+        steps = min(run.games.start.fresh_steps or values["steps"], _count_fresh_steps(run))
         run.fill("the length of this game's episodes", steps=steps)
-        if run["steps"] != steps:  # another length is taken whole
-            del values["early_stopping"]
+        run.fill("another number of steps is taken whole", stop_early=run["steps"] == steps)
         if getattr(defaults, "scale", None) == "group":
             run.fill_case("fresh", "scale")
         if base_name(run["algorithm"]) == "raft":
@@ -121,6 +126,17 @@ def tuned_start(run: Draft) -> None:
             reason = "with a fixed advantage for each win, the first lucky command takes over"
             run.fill(reason, options={"success_advantage": None})
     run.fill(f"{run.model} in this game", **read_table("games", "rl") | values)
+
+
+def _count_fresh_steps(run: Draft) -> int:
+    """Return the steps that a fresh model can take in a few CPU-minutes."""
+    game, attempts, probe = run.games[0], run.games.attempts, run.games[0].probe()
+    turns = min(probe.random_turns or probe.needed_turns, probe.limit, run["max_turns"])
+    steps = max(_FRESH_TURNS // (turns * attempts), _FEWEST_FRESH_STEPS)
+    if not run["replay_wins"]:
+        return steps
+    affordable = _REPLAY_WORK // (game.count_work(run["max_turns"]) * attempts)
+    return min(steps, max(affordable, _FEWEST_REPLAY_STEPS))
 
 
 def play_record(run: Draft) -> None:

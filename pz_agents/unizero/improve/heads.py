@@ -20,9 +20,9 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from pz_agents.acting.returns import lead_z
 from pz_agents.search.tree import Floats
 from pz_agents.training._run_files import read_tensors, write_tensors
+from pz_agents.training.trend import lead_z
 from pz_agents.unizero.improve.features import Features
 from pz_agents.unizero.improve.regression import (
     FOLDS,

@@ -15,6 +15,7 @@ from pz_agents.llm_rl.fresh_start import resolve_fresh_model
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
 from pz_agents.settings import resolve
+from pz_agents.training.ending import read_ending
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.schedules import EarlyStopping, Stopper
@@ -23,6 +24,18 @@ from pz_envs.errors import ConfigError
 GAME = Path(__file__).parents[3] / "benchmarks" / "games" / "boxes.py"
 FRESH = "recipe:fresh"
 SHORT = {"steps": 6, "save_every": 2, "groups_per_step": 4, "verdict_episodes": 0}
+
+EASY = """
+from pz_envs.textenv import Outcome, TextEnv
+
+class Easy(TextEnv):
+    def _start(self, seed, options):
+        return Outcome(f"Door {seed % 3}.", score=0.0, admissible_commands=("open", "leave"))
+
+    def _advance(self, command):
+        won = command == "open"
+        return Outcome("Done.", float(won), reward=float(won), terminated=True, success=won)
+"""
 
 KILLED = """
 import os, signal, sys
@@ -51,7 +64,8 @@ def test_recommended_starts_a_fresh_model(algorithm):
     settings = build(algorithm=algorithm)
     assert (settings.model, settings.optimizer, settings.choose) == (FRESH, "muon", True)
     assert settings.uniform_kl > 0
-    assert settings.early_stopping is not None
+    assert settings.stop_early
+    assert settings.replay_wins == (algorithm == "grpo")
 
 
 @pytest.mark.parametrize(
@@ -84,13 +98,18 @@ def test_fresh_model_with_an_option_gets_the_games_words(tmp_path):
 
 
 def test_given_steps_are_all_taken():
-    assert build(steps=600).early_stopping is None
+    assert not build(steps=600).stop_early
 
 
-def test_slow_start_is_not_stopped():
-    stopper = Stopper(build().early_stopping)
-    rewards = [0.03] * 20 + [0.01] * 100 + [0.1] * 20
-    assert not any(stopper.observe({"reward": reward}) for reward in rewards)
+@pytest.mark.parametrize("given", [{"algorithm": "grpo-shuffled"}, {"model": "mini"}], ids=str)
+def test_control_and_bundled_model_replay_no_wins(given):
+    assert not build(**given).replay_wins
+
+
+def test_long_texts_get_fewer_steps_where_wins_are_replayed():
+    env = f"{GAME.with_name('prose.py')}:Prose"
+    assert 100 < build(env=env).steps < 200
+    assert build(env=env, replay_wins=False).steps == build().steps == 500
 
 
 def test_raft_explores_more():
@@ -108,6 +127,7 @@ def test_stopper_compares_means_of_a_window():
     [
         ({"model": FRESH, "offload": True}, "`optimizer=muon`"),
         ({"model": FRESH, "choose": False}, "`uniform_kl`"),
+        ({"algorithm": "ppo", "replay_wins": True}, "`replay_wins`"),
         ({"model": FRESH, "backend": "trl"}, "cannot follow `optimizer`"),
     ],
     ids=str,
@@ -133,6 +153,7 @@ def test_killed_run_resumes_to_the_same_bytes(tmp_path):
     assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
     resumed = train_both(build(tmp_path / "killed", **values), tmp_path / "killed")
     assert read_weights(resumed) == read_weights(whole)
+    assert read_metrics(tmp_path / "killed" / "metrics.jsonl")[2]["replayed_rows"] > 0
     assert read_weights(whole) != read_weights(tmp_path / "whole" / "fresh-model")
     assert len(load_model(str(resumed)).chat_tokenizer.encode("open right")) == 2
 
@@ -143,6 +164,19 @@ def test_two_workers_sample_from_the_learners_model(tmp_path):
     lines = read_metrics(tmp_path / "metrics.jsonl")
     assert lines[-1]["version"] == 5
     assert max(line["engine_gap"] for line in lines) < 0.01
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [0, 2])
+def test_run_ends_once_its_validation_is_won(workers, tmp_path):
+    game = tmp_path / "easy.py"
+    game.write_text(EASY)
+    given = {"groups_per_step": 4, "verdict_episodes": 0, "workers": workers}
+    settings, run = build(env=f"{game}:Easy", **given), tmp_path / "run"
+    for _ in range(2):  # the finished run takes no further step
+        train_both(settings, run)
+        assert read_ending(run)[:2] == (10, "solved")
+    assert read_metrics(run / "metrics.jsonl")[-1]["validation_success"] == 1
 
 
 @pytest.mark.slow

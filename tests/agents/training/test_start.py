@@ -116,7 +116,7 @@ def test_run_for_another_machine_needs_no_model_here():
     [
         ("priorzero", {"workers": 2}, "priorzero .*has no such setting.* grpo .*`slots`"),
         ("unizero", {"datasets": ["qa.csv"]}, "unizero has no such setting.*--env"),
-        ("grpo", {"stop_early": True}, "grpo has no such setting.* unizero.*`early_stopping`"),
+        ("grpo", {"slots": 4}, "grpo has no such setting.* unizero.*`concurrency`"),
         ("grpo", {"stop_erly": True}, "Known: "),
     ],
 )

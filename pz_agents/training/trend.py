@@ -1,12 +1,12 @@
 """Whether the returns of a phase still rise: its latest steps against as many before them."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import fmean
 
 import numpy as np
-
-from pz_agents.acting.returns import lead_z
+from numpy.typing import NDArray
 
 MAX_SPAN = 40
 
@@ -48,3 +48,9 @@ class Trend:
     def is_solved(self) -> bool:
         """Whether nearly every episode is won, and the wins get no better."""
         return sum(self.wins) >= _SOLVED_SHARE * _SOLVED_EPISODES and not self.is_rising(2)
+
+
+def lead_z(first: NDArray[np.float64], second: NDArray[np.float64]) -> float:
+    """Return the difference of two means in standard errors, with the pooled variance."""
+    variance = np.concatenate([first, second]).var() * (1 / len(first) + 1 / len(second))
+    return float(first.mean() - second.mean()) / math.sqrt(variance + 1e-18)
