@@ -178,7 +178,7 @@ questions:
   - suite: games
     question: Do the defaults learn new games?
     game: Small games
-    answer: In five games, the planner and PriorZero do.
+    answer: The planner and PriorZero learn all 19 games, and GRPO about half of them.
   - suite: attempts
     question: Does GRPO learn from its own attempts?
     game: Lock with three attempts, a game built for it

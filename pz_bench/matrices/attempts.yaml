@@ -1,5 +1,5 @@
 # Meta-RL over three attempts at Lock. Both learners begin as a fresh model, and get 19,200
-# episodes. The one with attempts may stop sooner, once its reward no longer rises.
+# episodes, unless they end sooner by the rule of `stop_early`.
 name: attempts
 title: Learning from one's own attempts
 question: Does GRPO learn to use what its first attempt has shown?

@@ -4,15 +4,16 @@ name: games
 title: Three methods in small new games
 question: Do the planner, PriorZero and GRPO learn a user's game with their defaults?
 answer: >-
-  The planner wins {planner @ MergeQueue} % in MergeQueue and {planner @ Clinic} % in Clinic, and PriorZero
-  {priorzero @ MergeQueue} and {priorzero @ Clinic} %. In Courier PriorZero wins {priorzero @ Courier} %, and
-  {no search @ Courier} % without MCTS. GRPO, the uniform prior and the further games are not measured yet.
+  The planner and PriorZero win at least 90 % wherever that is possible, and GRPO in eight of 19 games.
+  MCTS earns points only in Courier, where PriorZero wins {priorzero @ Courier} %, and {no search @ Courier} % without it.
+  The language model earns nothing, except perhaps in Sandwich: {priorzero @ Sandwich} against {uniform prior @ Sandwich} %.
 tables:
   - title: Five games, with PriorZero's controls
     columns: [MergeQueue, Clinic, Mechanic, Courier, Sandwich]
     training: true
     note: >-
       The defaults were tuned on these games, with other seeds but for one correction in MergeQueue.
+      CPU-seconds are from two machines, one about half as fast as the other.
       "uniform prior" is trained with the prior's weight 0, and "no search" plays PriorZero's run
       without MCTS. Clinic and Mechanic have hidden facts, so they are never searched. Only
       MergeQueue and Clinic hold tasks out. Ranks ignore the budgets.
@@ -20,7 +21,7 @@ tables:
     columns: [Boxes, Pharmacy, Library, Wires, PostOffice, Taxi, Rule, Memory, Prose, Chain,
               Planning, Chance, Numbers, LateReward]
     training: true
-    note: One seed each.
+    note: One seed each. GRPO's replay was tried in Pharmacy, with another seed.
 published:
   - system: best possible
     source: Exact, from the rules
