@@ -153,7 +153,8 @@ def read_start(run: Path, given: Mapping[str, Any], kind: type[RunSettings]) -> 
         raise ConfigError(f"{cause}. To train it on: {command}")
     language = given.get("language", {})
     has_language = not isinstance(language, Mapping) or "model" in language
-    if "model" in given or (place == "language.model" and has_language):
+    has_model = "model" in given and kind.own_algorithm != LEARN  # that takes over only a memory
+    if has_model or (place == "language.model" and has_language):
         raise ConfigError(f"--from {run} and a model are given; leave one out")
     values = read_tasks(before, given)
     if values and place == "model" and before.envs:
