@@ -153,13 +153,13 @@ def read_start(run: Path, given: Mapping[str, Any], kind: type[RunSettings]) -> 
         raise ConfigError(f"{cause}. To train it on: {command}")
     language = given.get("language", {})
     has_language = not isinstance(language, Mapping) or "model" in language
-    has_model = "model" in given and kind.own_algorithm != LEARN  # that takes over only a memory
-    if has_model or (place == "language.model" and has_language):
+    takes_memory = before.own_algorithm == kind.own_algorithm == LEARN
+    if ("model" in given and not takes_memory) or (place == "language.model" and has_language):
         raise ConfigError(f"--from {run} and a model are given; leave one out")
     values = read_tasks(before, given)
     if values and place == "model" and before.envs:
         values["envs"] = before.resolved()["envs"]
-    if before.own_algorithm == kind.own_algorithm == LEARN:
+    if takes_memory:
         values |= {name: getattr(before, name) for name in ("agent", "agent_kwargs", "model")}
     if getattr(before, "old_rooms", False) and has_place(kind, "old_rooms"):
         values["old_rooms"] = True
