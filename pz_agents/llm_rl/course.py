@@ -56,7 +56,7 @@ class Course:
             self.stop = stopping.find_plateau(playing, trends, [_SPAN], ROUND)
 
     def state(self) -> dict[str, Any]:
-        """Return what ``load_state`` takes, in plain values."""
+        """Return the trends, the unfinished round and the stop, in plain values."""
         return {
             "training": asdict(self._training),
             "validation": asdict(self._validation),

@@ -138,7 +138,7 @@ class Game(NamedTuple):
         return not is_own and bool(self._look(_meets_unlisted_turn))
 
     def count_work(self, max_turns: int) -> int:
-        """Return what the dearest of a few random episodes costs a small model, in words."""
+        """Return the highest cost of a few random episodes for a small model, in words."""
         return self._look(_count_work, max_turns) or _TURN_WORDS
 
     def open(self, *, listing: bool = True) -> closing[TextEnv]:
