@@ -40,6 +40,7 @@ class Node:
     root_prior: where a language model was asked, its weights for the search in place of ``prior``.
     is_searched: the search has given it an edge.
     withheld: commands whose result the model is unsure of.
+    foreseen: the model's answers, also for commands that MCTS has not tried yet.
     snapshot: the environment's state, in a search of the true environment.
     """
 
@@ -53,6 +54,7 @@ class Node:
     is_searched: bool = False
     edges: dict[str, Edge] = field(default_factory=dict)
     withheld: set[str] = field(default_factory=set)
+    foreseen: dict[str, Edge | None] = field(default_factory=dict)
     value: float = 0.0
     snapshot: bytes = b""
 

@@ -7,18 +7,22 @@ are one node of the graph, and a tree follows only its shortest way to each.
 Each move has a new tree, but the graph stays: a simulation along known edges asks no network. The
 actor plays by the values that are backed up in the graph, and not by the visits, so a plan counts
 as soon as it is found.
+
+A small batch costs the networks nearly as much as a full one. So it is filled with edges that later
+simulations may ask for. These stay out of the search until one does.
 """
 
 import math
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 
-from pz_agents.planner.graph import Node, discount_for
+from pz_agents.planner.graph import Edge, Node, discount_for
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.search import Root, add_edges, expand_in_model, find_frontier
+from pz_agents.planner.search import Root, Step, add_edges, expand_in_model, find_frontier
 from pz_agents.search.mcts import Expansion, Leaves, Planner, Roots, SearchSettings, softmax
 
 # Tried on Sokoban, where half of C_INIT won as often.
@@ -29,6 +33,9 @@ VALUE_PER_NAT = 0.2
 
 CHANCE_COST = 6
 """A chance node counts as so many simulations, since the critic reads all its branches."""
+
+FULL_BATCH = 2000
+"""In tokens. Timed in Courier and Sokoban, where twice as many saved little more."""
 
 
 class _Path(NamedTuple):
@@ -70,9 +77,10 @@ class GraphModel:
         self._range = policy.profile.high - policy.profile.low
         self._optimism = policy.tuning.optimism * self._range
         self._trees = [_Tree(root, planner.settings.simulations, {root.node: 0}) for root in roots]
-        self._paths = {
-            tree * planner.nodes_per_tree: _Path(root.node) for tree, root in enumerate(roots)
-        }
+        self._paths: dict[int, _Path] = {}
+        self._reached: deque[tuple[_Tree, _Path]] = deque()
+        for number, tree in enumerate(self._trees):
+            self._reach(tree, _Path(tree.root.node), number * planner.nodes_per_tree)
 
     def roots(self) -> Roots:
         """Return the roots' priors and values. A root with nothing left to try has no commands."""
@@ -96,7 +104,7 @@ class GraphModel:
             for tree, path, command, _ in steps
             if self._is_worth_imagining(tree, path, command)
         ]
-        add_edges(self._policy, unknown, expand_in_model)
+        add_edges(self._policy, unknown, self._imagine)
         rows = [self._follow(*step) for step in steps]
         return Expansion(
             reward=np.array([row.reward for row in rows], float),
@@ -105,6 +113,28 @@ class GraphModel:
             logits=np.array([logit for row in rows for logit in row.logits], float),
             counts=np.array([len(row.logits) or -1 for row in rows], np.int64),
         )
+
+    def _imagine(self, policy: Policy, tried: Sequence[Step]) -> list[Edge | None]:
+        """Return the edges as ``expand_in_model`` does, but ask only if one was not foreseen."""
+        batch = {step: None for step in tried if step[2] not in step[1].foreseen}
+        room = FULL_BATCH - sum(node.state.size for _, node, _ in batch)
+        while batch and self._reached and room > 0:
+            tree, path = self._reached.popleft()
+            node = path.node
+            for command in node.q:
+                if command not in node.foreseen and self._is_worth_imagining(tree, path, command):
+                    batch[tree.root, node, command] = None
+                    room -= node.state.size
+        if batch:
+            edges = expand_in_model(policy, list(batch))
+            policy.evaluate(edge.child for edge in edges if edge)
+            for (_, node, command), edge in zip(batch, edges, strict=True):
+                node.foreseen[command] = edge
+        return [node.foreseen[command] for _, node, command in tried]
+
+    def _reach(self, tree: _Tree, path: _Path, handle: int) -> None:
+        self._paths[handle] = path
+        self._reached.append((tree, path))
 
     def _is_worth_imagining(self, tree: _Tree, path: _Path, command: str) -> bool:
         """Return whether an edge is unknown, and promises more than a known way to the end."""
@@ -131,7 +161,7 @@ class GraphModel:
         if tree.depths.get(edge.child, math.inf) <= depth:
             return leaf._replace(logits=())
         tree.depths[edge.child] = depth
-        self._paths[handle] = _Path(edge.child, depth, gained)
+        self._reach(tree, _Path(edge.child, depth, gained), handle)
         return leaf
 
     def _evaluate(self, node: Node, reward: float) -> _Leaf:

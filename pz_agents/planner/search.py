@@ -35,9 +35,9 @@ class Root:
     is_training: bool = False
 
 
-Expansion = tuple[Root, Node, str]
+Step = tuple[Root, Node, str]
 
-Expand = Callable[[Policy, Sequence[Expansion]], list[Edge | None]]
+Expand = Callable[[Policy, Sequence[Step]], list[Edge | None]]
 """Returns the edge of each command in its node, or None where it is not known."""
 
 
@@ -88,7 +88,7 @@ def look_ahead(policy: Policy, roots: Sequence[Root]) -> None:
     add_edges(policy, tried, expand_in_model)
 
 
-def expand_in_model(policy: Policy, tried: Sequence[Expansion]) -> list[Edge | None]:
+def expand_in_model(policy: Policy, tried: Sequence[Step]) -> list[Edge | None]:
     """Return the edges that the world model is sure of, and chance nodes.
 
     Training withholds predicted defeats: the player would avoid them, so a win that the model takes
@@ -122,7 +122,7 @@ def expand_in_model(policy: Policy, tried: Sequence[Expansion]) -> list[Edge | N
     return edges
 
 
-def expand_in_environment(policy: Policy, tried: Sequence[Expansion]) -> list[Edge | None]:
+def expand_in_environment(policy: Policy, tried: Sequence[Step]) -> list[Edge | None]:
     """Return the true edges, by stepping each environment from snapshots, and put it back."""
     edges: list[Edge | None] = []
     for root, node, command in tried:
@@ -146,7 +146,7 @@ def expand_in_environment(policy: Policy, tried: Sequence[Expansion]) -> list[Ed
     return edges
 
 
-def add_edges(policy: Policy, tried: Sequence[Expansion], expand: Expand) -> list[Root]:
+def add_edges(policy: Policy, tried: Sequence[Step], expand: Expand) -> list[Root]:
     """Expand commands, and return the roots whose search goes on.
 
     These got an edge, and no chance node: its branches take a whole search's time.

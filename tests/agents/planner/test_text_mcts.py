@@ -124,7 +124,25 @@ def test_root_prior_orders_the_search(favourite):
 def test_blind_search_keeps_no_value():
     root = root_in(policy := corridor(), "x")
     search_tree(policy, [root], 3, BlindModel)
-    assert {q for node in root.graph.nodes.values() for q in node.q.values()} == {0}
+    edges = [edge for node in root.graph.nodes.values() for edge in node.edges.values()]
+    assert len(edges) == 3
+    assert {q for node in (root.node, *(e.child for e in edges)) for q in node.q.values()} == {0}
+
+
+def test_foresight_saves_batches_and_changes_no_search(monkeypatch):
+    def search():
+        policy, batches = corridor(), []
+        policy.predict = lambda steps: batches.append(steps) or [walk(*step) for step in steps]
+        roots = [root_in(policy, room) for room in "vwx"]
+        search_tree(policy, roots, 7)
+        nodes = [(n, node) for n, root in enumerate(roots) for node in root.graph.nodes.values()]
+        return {(n, node.state, edge) for n, node in nodes for edge in node.edges}, len(batches)
+
+    edges, batches = search()
+    monkeypatch.setattr("pz_agents.planner.mcts.FULL_BATCH", 0)
+    plain_edges, plain_batches = search()
+    assert edges == plain_edges
+    assert batches < plain_batches == 7
 
 
 def test_unsure_prediction_is_no_edge():
