@@ -451,6 +451,7 @@ def test_a_run_begins_with_the_policy_and_the_tasks_of_another(run, tmp_path, mo
     values = json.loads(run(*start, "--algorithm", "priorzero", "--preset", "debug").stdout)
     assert values["language"]["model"] == policy
     assert "leave one out" in run(*start, "--model", "tiny").stderr
+    assert "leave one out" in run(*start, "--algorithm", "learn", "--model", "tiny").stderr
     assert "cannot begin with what sft" in run(*start, "--algorithm", "drrn").stderr
 
 
