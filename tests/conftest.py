@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 from startup import fork_server
 
 _REPOSITORY = Path(__file__).resolve().parents[1]
+_ENV_TESTS = _REPOSITORY / "tests" / "envs"
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 # Kernels are named by their sources, so tests share the user's, whichever PZ_CACHE they set.
@@ -129,57 +130,18 @@ def pytest_make_collect_report(collector: pytest.Collector):
     return report
 
 
-_FORKING_FILES = {
-    "agents/cluster/test_engines.py",
-    "agents/cluster/test_faults.py",
-    "agents/cluster/test_faults_ray.py",
-    "agents/experience/test_learn.py",
-    "agents/learner/test_ranks.py",
-    "agents/llm_rl/test_modes.py",
-    "agents/llm_rl/test_train_agent.py",
-    "agents/llm_rl/test_trl_backend.py",
-    "agents/llm_rl/test_trl_gradients.py",
-    "agents/models/test_supervised.py",
-    "agents/priorzero/test_full_size.py",
-    "agents/priorzero/test_places.py",
-    "agents/priorzero/ppo/test_priorzero_ppo_runs.py",
-    "agents/priorzero/test_served_prior.py",
-    "agents/runtime/test_child_logs.py",
-    "agents/runtime/test_ray_addresses.py",
-    "agents/runtime/test_runtime.py",
-    "agents/test_agents_cli.py",
-    "agents/test_doctor.py",
-    "agents/test_entrance.py",
-    "agents/test_tune.py",
-    "agents/training/test_stops.py",
-    "agents/training/test_training.py",
-    "agents/worldmodel/test_worldmodel_device.py",
-    "bench/test_bench_cli.py",
-    "bench/test_grid.py",
-    "bench/test_kept_cells.py",
-    "bench/test_learning_cells.py",
-    "bench/test_own_research.py",
-    "bench/test_ray_cells.py",
-    "bench/test_replay.py",
-    "docs/test_examples.py",
-    "integration/test_fork_server.py",
-    "integration/test_kill_and_resume.py",
-    "integration/test_two_nodes.py",
-}
-"""Files whose tests start many processes that import torch; these come from ``fork_server``.
-
-With ``PZ_TEST_FORKS=0`` every process is a new Python.
-"""
-
 _CAN_FORK = fork_server.is_available()
 _servers: dict[frozenset, str] = {}
 
 
 @contextlib.contextmanager
 def _use_fork_server(item: pytest.Item):
-    """Name the fork server to a test of ``_FORKING_FILES``. The first such test starts it."""
+    """Name the fork server to a test, unless it is one of ``pz_envs``, which imports no torch.
+
+    The first such test starts it. With ``PZ_TEST_FORKS=0`` every process is a new Python.
+    """
     with pytest.MonkeyPatch.context() as patch:
-        if _CAN_FORK and item.path.as_posix().rpartition("/tests/")[2] in _FORKING_FILES:
+        if _CAN_FORK and not item.path.is_relative_to(_ENV_TESTS):
             variables = fork_server.import_settings(os.environ)  # a library may have set one
             if variables not in _servers:
                 stack = contextlib.ExitStack()
@@ -226,7 +188,7 @@ def pytest_runtest_makereport(item: pytest.Item):
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the tests of ``pz_envs``, which imports neither of the other packages."""
-    if item.path.is_relative_to(_REPOSITORY / "tests" / "envs"):
+    if item.path.is_relative_to(_ENV_TESTS):
         item.add_marker(pytest.mark.published)
 
 

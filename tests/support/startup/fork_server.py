@@ -1,6 +1,6 @@
 """Starts the Python processes of tests as forks of one that has imported torch and transformers.
 
-These imports take six seconds, and tests start some 150 such processes. The server imports only
+These imports take six seconds, and tests start hundreds of such processes. The server imports only
 other people's libraries, so each fork imports pz anew. A fork has the command line, variables,
 folder and descriptors that it was asked to have. It can be waited for and killed like any child,
 because the caller adopts it. Only ``/proc/PID/cmdline`` shows the server's command.
@@ -49,7 +49,11 @@ _LIBRARIES = (
 _READ_AT_IMPORT = ("PYTHON", "HF_", "TRANSFORMERS_", "OMP_", "HOME")
 """Beginnings of the variables that a fork must have as the server has them."""
 _READ_LATER = ("PYTHONPATH", "PYTHONBREAKPOINT")
-_HEAVY_CHILDREN = ("pz_agents.runtime.local:serve_object", "pz_bench.runner.cell_process:run")
+_HEAVY_CHILDREN = (
+    "pz_agents.runtime.local:serve_object",
+    "pz_bench.runner.cell_process:run",
+    "pz_bench.runner.fork_server:serve",
+)
 """The functions of ``pz_envs.process.Child`` that are forked. Some others have a memory limit."""
 _MOST_BYTES, _MOST_DESCRIPTORS = 1 << 20, 32
 _SET_CHILD_SUBREAPER = 36
