@@ -2,6 +2,8 @@
 
 import os
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from typing import Any, get_args
 
 import pydantic
@@ -14,6 +16,13 @@ from pz_bench.cell.spec import CHOSEN, Spec, uses_model
 from pz_bench.protocol.schema import TEMPLATED
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
+
+_resolved: ContextVar[dict[str, Any]] = ContextVar("resolved")
+
+
+def resolve_once() -> AbstractContextManager[object]:
+    """Return a block in which equal trainings are resolved once. No file may change in it."""
+    return _resolved.set({})
 
 
 def training_settings(spec: Spec) -> Any:
@@ -33,7 +42,10 @@ def training_settings(spec: Spec) -> Any:
         prompted = {"prompt": spec.protocol.get("prompt"), "bare_commands": True}
         given["agent_kwargs"] = {**prompted, **given.get("agent_kwargs", {})}
         given.setdefault("agent", TEMPLATED)
-    settings = resolve(given, f"{spec.title}: train", record=_starting_record(spec))
+    record, known = _starting_record(spec), _resolved.get({})
+    if (asked := repr((given, record))) not in known:
+        known[asked] = resolve(given, f"{spec.title}: train", record=record)
+    settings = known[asked]
     for key in ("runtime", "resources"):
         if (value := getattr(settings, key, None)) and value != "local":
             raise ConfigError(

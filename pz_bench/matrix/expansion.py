@@ -30,6 +30,7 @@ from pz_bench.cell import (
 from pz_bench.cell.contents import full_path, locate
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.cell.spec import CHOSEN, Filled
+from pz_bench.cell.training import resolve_once
 from pz_bench.matrix.following import Games, find_runs, follow_runs, list_games, train_in_column
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_row, excludes_env, match_environments
@@ -126,12 +127,14 @@ def label_cells(matrix: Matrix) -> dict[str, Labels]:
 def _labelled_cells(matrix: Matrix, built_in: str = "") -> Iterator[tuple[CellSpec, Labels]]:
     """Yield the cells that are not excluded, with full paths, so that any folder resumes them."""
     _check_size(matrix)
-    cells, labels = _expand_rows(matrix, built_in, {})
-    runs = find_runs(cells)
-    if games := list_games(runs):
-        cells, labels = _expand_rows(matrix, built_in, games)
+    with resolve_once():
+        cells, labels = _expand_rows(matrix, built_in, {})
         runs = find_runs(cells)
-    for spec, label in zip(follow_runs(cells, runs), labels, strict=True):
+        if games := list_games(runs):
+            cells, labels = _expand_rows(matrix, built_in, games)
+            runs = find_runs(cells)
+        cells = follow_runs(cells, runs)
+    for spec, label in zip(cells, labels, strict=True):
         if spec.sft:
             yield spec.start, Labels()
         yield spec, label
