@@ -24,7 +24,7 @@ _FRESH_TURNS, _FEWEST_FRESH_STEPS = 3000, 80
 
 _REPLAY_WORK, _FEWEST_REPLAY_STEPS = 50_000, 20
 """With `replay_wins` a step costs more and teaches more. So the steps times ``count_work`` are
-limited too, which keeps a run below ten CPU-minutes."""
+limited too, which keeps a run below ten CPU-minutes. Timed in MergeQueue and Courier."""
 
 _GRPO_FAMILY = ("grpo", "dr-grpo", "rloo", "gspo", "cispo", "dapo", "gigpo", "graphgpo")
 
