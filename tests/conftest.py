@@ -95,6 +95,12 @@ def no_plots():
 
 
 @pytest.fixture
+def no_forks(monkeypatch):
+    """Start new Pythons, for a test of what happens at a process's start."""
+    monkeypatch.delenv(fork_server.VARIABLE, raising=False)
+
+
+@pytest.fixture
 def nested_forks(monkeypatch):
     """Use the fork server also for the workers of a worker, as in a part of the doctor."""
     monkeypatch.setenv(fork_server.NESTED, "1")

@@ -182,7 +182,7 @@ def test_forked_cells_share_a_server_and_no_state():
         ("--set agent_kwargs.files=[weights.bin]", {"weights.bin"}),
     ],
 )
-def test_agent_with_a_compiled_library_ignores_notes_and_tables(option, watched, capsys):
+def test_agent_with_a_compiled_library_ignores_notes_and_tables(option, watched, capsys, no_forks):
     Path("mine.py").write_text("import safetensors\n" + AGENT)
     names = ("notes.txt", "plan.md", "other.bin", "weights.bin")
     for name in names:

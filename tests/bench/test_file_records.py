@@ -24,7 +24,7 @@ from pz_bench.store.merge import merge
 from pz_bench.store.pack import pack
 from pz_envs._file_journal import list_accesses, record_files
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_forks")]
 
 RUNS, LINE = Path("runs"), "pz/NumberLine-v0"
 AGENT = """

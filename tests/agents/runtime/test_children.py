@@ -39,7 +39,7 @@ def call_runtime():
 
 
 @pytest.fixture
-def working_folder(tmp_path, monkeypatch):
+def working_folder(tmp_path, monkeypatch, no_forks):
     """A working folder that Python finds modules in, as after ``python -m`` or in a notebook."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend("")

@@ -48,7 +48,7 @@ with contextlib.closing(open_runtime("ray")) as runtime:
 
 
 @pytest.mark.slow
-def test_no_process_of_our_ray_asks_another_host(tmp_path):
+def test_no_process_of_our_ray_asks_another_host(tmp_path, no_forks):
     (tmp_path / "sitecustomize.py").write_text(STUB)
     environment = {name: value for name, value in os.environ.items() if "_OSX_" not in name}
     environment["PYTHONPATH"] = f"{tmp_path}{os.pathsep}{environment['PYTHONPATH']}"

@@ -46,7 +46,7 @@ _LIBRARIES = (
     "peft",
     "openai",
 )
-_READ_AT_IMPORT = ("PYTHON", "HF_", "TRANSFORMERS_", "OMP_", "HOME")
+_READ_AT_IMPORT = ("PYTHON", "HF_", "TRANSFORMERS_", "TRITON_", "OMP_", "HOME", "PZ_TEST_AS_")
 """Beginnings of the variables that a fork must have as the server has them."""
 _READ_LATER = ("PYTHONPATH", "PYTHONBREAKPOINT")
 _HEAVY_CHILDREN = (
