@@ -133,8 +133,10 @@ class GraphModel:
         return [node.foreseen[command] for _, node, command in tried]
 
     def _reach(self, tree: _Tree, path: _Path, handle: int) -> None:
+        """Keep a leaf's path. Its commands may be foreseen if all cost less than another batch."""
         self._paths[handle] = path
-        self._reached.append((tree, path))
+        if 2 * path.node.state.size * len(path.node.q) <= FULL_BATCH:
+            self._reached.append((tree, path))
 
     def _is_worth_imagining(self, tree: _Tree, path: _Path, command: str) -> bool:
         """Return whether an edge is unknown, and promises more than a known way to the end."""

@@ -145,6 +145,15 @@ def test_foresight_saves_batches_and_changes_no_search(monkeypatch):
     assert batches < plain_batches == 7
 
 
+def test_long_list_is_not_foreseen():
+    asked = []
+    policy = corridor(lambda *step: asked.append(step) or walk(*step))
+    root = root_in(policy, "x")
+    root.node.q = dict.fromkeys(map(str, range(2000)), 0.1)
+    search_tree(policy, [root], 1)
+    assert len(asked) == 1
+
+
 def test_unsure_prediction_is_no_edge():
     policy = corridor(lambda *step: Prediction(None, 1.0, None, 0.5))
     search_tree(policy, [root := root_in(policy, "x")], 16)
