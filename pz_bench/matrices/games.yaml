@@ -5,15 +5,15 @@ title: Three methods in small new games
 question: Do the planner, PriorZero and GRPO learn a user's game with their defaults?
 answer: >-
   The planner and PriorZero come near the best score in every game, and GRPO in about half of them.
-  MCTS earns points only in Courier, where PriorZero wins {priorzero @ Courier} %, and {no search @ Courier} % without it.
-  The language model earns nothing, except perhaps in Sandwich: {priorzero @ Sandwich} against {uniform prior @ Sandwich} %.
+  MCTS earns clear points only in Courier, where PriorZero wins {priorzero @ Courier} %, and {no search @ Courier} % without it.
+  The language model earns nothing: a uniform prior wins as often.
 tables:
   - title: Five games, with PriorZero's controls
     columns: [MergeQueue, Clinic, Mechanic, Courier, Sandwich]
     training: true
     note: >-
       The defaults were tuned on these games, with other seeds but for one correction in MergeQueue.
-      CPU-seconds are from two machines, of which one takes about 1.6 times as long.
+      CPU-seconds are from several machines, of which some take twice as long.
       "uniform prior" is trained with the prior's weight 0, and "no search" plays PriorZero's run
       without MCTS. Clinic and Mechanic have hidden facts, so they are never searched. Only
       MergeQueue and Clinic hold tasks out. Ranks ignore the budgets.
