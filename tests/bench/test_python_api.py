@@ -47,7 +47,7 @@ def here(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_manuals_comparison_runs_on_an_own_game_in_a_jupyter_kernel(tmp_path, no_forks):
+def test_manuals_comparison_runs_in_jupyter(tmp_path, no_forks):
     nbclient, nbformat = pytest.importorskip("nbclient"), pytest.importorskip("nbformat")
     comparison, reading = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert len(comparison.splitlines()) <= 15
