@@ -8,7 +8,7 @@ from pathlib import Path
 
 from pz_envs._formats import FORMAT_VERSION
 
-VERSION = "0.14.0"
+VERSION = "0.15.0"
 PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
 
 
