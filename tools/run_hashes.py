@@ -1,4 +1,4 @@
-"""Prints hashes of short runs of UniZero, PriorZero, the planner and GRPO.
+"""Prints hashes of short runs of UniZero, PriorZero, the planner, Go-Explore and GRPO.
 
 A change that is to keep results must print the same lines as the commit before it, on one machine:
 
@@ -88,7 +88,12 @@ RUNS: dict[str, dict[str, Any]] = {
         "language": LEARNED,
         "language_learner": {"updates": 1},
     },
+    # Long enough for two validations of the prior.
+    "text": {**PLANNER, "variant": "text", "steps": 6, "episodes_per_step": 12},
+    "zork": ZORK,
+    "countdown": {"env": "pz/Countdown-v0", "episodes_per_step": 4, "max_updates": 2},
 }
+GO_EXPLORE = {"algorithm": "go-explore", "env": "pz/Zork1-v0", "steps": 3, "turns_per_step": 200}
 POLICY_RUNS: dict[str, dict[str, Any]] = {
     "grpo": {"env": "pz/Sokoban-v0", "model": "mini", "choose": True, "max_turns": 6},
     "grpo-whole": {"env": "pz/Sokoban-v0", "model": "mini", "choose": "whole", "max_turns": 6},
@@ -181,6 +186,12 @@ def hash_policy_run(name: str, folder: Path) -> list[str]:
     return [hash_metrics(folder), hash_file(folder / "policy/model.safetensors")]
 
 
+def hash_go_explore_run(folder: Path) -> list[str]:
+    """Train Go-Explore, which has no weights; return the hashes of its metrics and its graph."""
+    pz_agents.train(**GO_EXPLORE, verdict_episodes=0, out=folder)
+    return [hash_metrics(folder), f"checkpoint={hash_checkpoint(folder)}"]
+
+
 def train_run(name: str, folder: Path) -> None:
     """Train the run ``name`` in ``folder``."""
     if name in TEACHING_RUNS:
@@ -192,11 +203,13 @@ def train_run(name: str, folder: Path) -> None:
 
 if __name__ == "__main__":
     sys.path.append(str(Path(__file__).parents[1] / "tests/support"))
-    for name in sys.argv[1:] or [*RUNS, *TEACHING_RUNS, *POLICY_RUNS]:
+    for name in sys.argv[1:] or [*RUNS, *TEACHING_RUNS, *POLICY_RUNS, "go-explore"]:
         with tempfile.TemporaryDirectory() as temporary:
             folder = Path(temporary) / "run"
             if name in POLICY_RUNS:
                 print(name, *hash_policy_run(name, folder), flush=True)
+            elif name == "go-explore":
+                print(name, *hash_go_explore_run(folder), flush=True)
             else:
                 train_run(name, folder)
                 print(name, *hash_run(folder), flush=True)
