@@ -375,7 +375,7 @@ def plan(
     prompts = None
     if rehearse or tokenizer or cpus:
         from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals
-        from pz_agents.priorzero.rehearsal import PriorRehearser
+        from pz_agents.priors.rehearsal import PriorRehearser
 
         rehearsal = PriorRehearser(tokenizer, cpus).run(placed, machine)
         print(describe_rehearsals([(f"{chosen.algorithm} on {chosen.env}", rehearsal)]))

@@ -65,7 +65,7 @@ TRAINER_PLACES: Mapping[str, str] = {
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
     "priorzero-ppo": "pz_agents.priorzero.ppo.trainer:PpoTrainer",
     "planner": "pz_agents.planner.trainer:PlannerTrainer",
-    "priorzero-planner": "pz_agents.priorzero.text.trainer:TextTrainer",
+    "priorzero-planner": "pz_agents.planner.guided.trainer:TextTrainer",
     "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
     "graph": "pz_agents.go_explore.trainer:GraphTrainer",
     LEARN: "pz_agents.experience.trainer:LearnTrainer",
@@ -77,7 +77,7 @@ TEXT_PRIORZERO = "priorzero-planner"
 
 LATENT_METHODS: Mapping[str, str] = {
     "unizero": "pz_agents.unizero.method:UniZero",
-    "improve": "pz_agents.unizero.improve.method:Improvement",
+    "improve": "pz_agents.priorzero.heads.method:Improvement",
     "lookahead": "pz_agents.baselines.lookahead.method:LookaheadMethod",
     "exploring": "pz_agents.go_explore.exploring:Exploring",
     "frontier": "pz_agents.baselines.frontier:Frontier",
@@ -87,7 +87,7 @@ LATENT_METHODS: Mapping[str, str] = {
 EXPLORER = "pz_agents.baselines.explore:Explorer"
 """The baseline that finds the episodes from which a bundled prior learns."""
 
-LEARNED_PRIOR = "pz_agents.priorzero.text.learned_prior:LearnedPrior"
+LEARNED_PRIOR = "pz_agents.planner.guided.learned_prior:LearnedPrior"
 """The prior of `language.kind=learned`. Importing it imports the planner."""
 
 

@@ -55,6 +55,7 @@ _NO_OVERLONG_LIMIT = 1_000_000_000
 """Up to format 12, DAPO stored `overlong_factor=0` as this limit."""
 
 _MOVED_MODULES = {
+    # As 0.8.0 had them.
     "latent.agent": "unizero.trained_agent",
     "latent.delay": "unizero.delay",
     "latent.memory": "unizero.memory",
@@ -68,9 +69,9 @@ _MOVED_MODULES = {
     "latent.segments": "unizero.segments",
     "latent.settings": "unizero.settings",
     "latent.trainer": "unizero.trainer",
-    "unizero.features": "unizero.improve.features",
-    "unizero.heads": "unizero.improve.heads",
-    "unizero.regression": "unizero.improve.regression",
+    "unizero.features": "priorzero.heads.features",
+    "unizero.heads": "priorzero.heads.heads",
+    "unizero.regression": "priorzero.heads.regression",
     "reader": "planner.reader",
     "reader.board": "planner.reader.board",
     "reader.display": "planner.reader.display",
@@ -102,19 +103,90 @@ _MOVED_MODULES = {
     "explore.prior": "baselines.explore.prior",
     "worldmodel.latent_reader": "planner.reader.latent_reader",
     "go_explore.frontier": "baselines.frontier",
-    "priorzero.encoder": "priorzero.text.encoder",
-    "priorzero.learned_prior": "priorzero.text.learned_prior",
-    "priorzero.on_planner": "priorzero.text.on_planner",
-    "priorzero.prior_weights": "priorzero.text.prior_weights",
-    "priorzero.short_look": "priorzero.text.short_look",
-    "priorzero.teaching": "priorzero.text.teaching",
+    "priorzero.encoder": "priors.encoder",
+    "priorzero.learned_prior": "planner.guided.learned_prior",
+    "priorzero.on_planner": "planner.guided.actor",
+    "priorzero.prior_weights": "planner.guided.weights",
+    "priorzero.short_look": "planner.guided.short_look",
+    "priorzero.teaching": "planner.distill.settings",
     "priorzero.ppo_learner": "priorzero.ppo.learner",
     "priorzero.ppo_prompts": "priorzero.ppo.prompts",
     "priorzero.ppo_settings": "priorzero.ppo.settings",
     "priorzero.ppo_trainer": "priorzero.ppo.trainer",
     "priorzero.trials": "priorzero.ppo.trials",
+    # As 0.14.0 had them.
+    "acting.warm_start": "planner.warm_start",
+    "acting.warm_start.actor": "planner.warm_start.actor",
+    "acting.warm_start.features": "planner.warm_start.features",
+    "acting.warm_start.first_win": "acting.first_win",
+    "acting.warm_start.instruction": "planner.warm_start.instruction",
+    "acting.warm_start.kernels": "planner.warm_start.kernels",
+    "acting.warm_start.learner": "planner.warm_start.learner",
+    "acting.warm_start.phase": "planner.warm_start.state",
+    "acting.warm_start.policy": "planner.warm_start.policy",
+    "acting.warm_start.settings": "acting.warm_start_settings",
+    "acting.warm_start.validation": "acting.comparison",
+    "planner.prior": "planner.policy_head",
+    "priorzero._prompts": "priors.prompts",
+    "priorzero._ranked_lists": "priors.ranked_lists",
+    "priorzero.advantages": "priors.training.advantages",
+    "priorzero.engine_probe": "priors.training.engine_probe",
+    "priorzero.failures": "priors.failures",
+    "priorzero.hidden_prior": "priors.hidden_states",
+    "priorzero.language": "priors.training.loss",
+    "priorzero.model_files": "priors.model_files",
+    "priorzero.own_prompt": "priors.own_prompt",
+    "priorzero.prior": "priors.language",
+    "priorzero.prior_settings": "priors.settings",
+    "priorzero.proposals": "priors.proposals",
+    "priorzero.rehearsal": "priors.rehearsal",
+    "priorzero.remarks": "priors.remarks",
+    "priorzero.replay_view": "priors.training.replay_view",
+    "priorzero.rows": "priors.training.rows",
+    "priorzero.ruin_check": "priors.training.ruin_check",
+    "priorzero.sampling_prior": "priors.sampling",
+    "priorzero.served": "priors.served",
+    "priorzero.targets": "priors.training.targets",
+    "priorzero.text.encoder": "priors.encoder",
+    "priorzero.text.fine_tuning": "planner.guided.fine_tuning",
+    "priorzero.text.from_rewards": "planner.guided.from_rewards",
+    "priorzero.text.hindsight": "planner.distill.hindsight",
+    "priorzero.text.imitation": "planner.distill.imitation",
+    "priorzero.text.learned_prior": "planner.guided.learned_prior",
+    "priorzero.text.on_planner": "planner.guided.actor",
+    "priorzero.text.phases": "planner.distill.phases",
+    "priorzero.text.planner_prior": "planner.guided.prior",
+    "priorzero.text.prior_weights": "planner.guided.weights",
+    "priorzero.text.recovery": "planner.distill.recovery",
+    "priorzero.text.short_look": "planner.guided.short_look",
+    "priorzero.text.shortening": "planner.distill.shortening",
+    "priorzero.text.situation_prior": "planner.guided.situation_prior",
+    "priorzero.text.student": "planner.distill.student",
+    "priorzero.text.teaching": "planner.distill.settings",
+    "priorzero.text.trainer": "planner.guided.trainer",
+    "priorzero.text.trial": "planner.distill.trial",
+    "priorzero.text.validated_search": "planner.guided.validated_search",
+    "priorzero.text.with_model": "planner.guided.with_model",
+    "unizero.improve": "priorzero.heads",
+    "unizero.improve.actor": "priorzero.heads.actor",
+    "unizero.improve.features": "priorzero.heads.features",
+    "unizero.improve.heads": "priorzero.heads.heads",
+    "unizero.improve.method": "priorzero.heads.method",
+    "unizero.improve.regression": "priorzero.heads.regression",
 }
-"""Up to format 12, settings named these modules of ``pz_agents`` as 0.8.0 had them."""
+"""The modules of ``pz_agents`` that stored settings and pickles may name, and their names today.
+
+No module may take one of the old names again."""
+
+_MOVED_NAMES = {
+    "priorzero.settings:LanguageLearnerSettings": (
+        "priors.training.settings:LanguageLearnerSettings"
+    ),
+    "priorzero.text.on_planner:GuidedPlannerSettings": (
+        "planner.guided.settings:GuidedPlannerSettings"
+    ),
+}
+"""The classes that have left their module or their name."""
 
 _OF_REQUESTS = ("RequestFailedError", "ModelError", "RefusedError", "TooLongError")
 _REFUSED = re.compile(r"refused a request for `.*?` with status (\d{3}): (.*)", re.DOTALL)
@@ -140,9 +212,9 @@ def upgrade_verdict(values: Mapping[str, Any]) -> dict[str, Any]:
 def upgrade_settings(saved: Mapping[str, Any], version: int | None) -> dict[str, Any]:
     """Return the values of a run's ``config.json``; ``version`` is None in formats 0 and 1."""
     version = version or 0
-    if version not in range(13):
-        return dict(saved)
     values: dict[str, Any] = _upgrade_object_names(saved)
+    if version not in range(13):
+        return values
     algorithm = values.get("algorithm")
     _merge_schedule(values)
     _merge_sections(values)
@@ -244,7 +316,10 @@ def upgrade_class_name(module: str, name: str) -> tuple[str, str]:
     """
     if module.startswith("pz_agents.models.") and name in ("PrefixCache", "Conversations"):
         return "types", "SimpleNamespace"
-    return upgrade_module_name(module), name
+    owner, dot, attribute = name.partition(".")
+    if moved := _MOVED_NAMES.get(f"{module.removeprefix('pz_agents.')}:{owner}"):
+        module, _, owner = f"pz_agents.{moved}".partition(":")
+    return upgrade_module_name(module), owner + dot + attribute
 
 
 def upgrade_updater_state(

@@ -12,6 +12,9 @@ import numpy as np
 from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.search.tree import Floats
 
+WARM_START_NOTE = "warm_start"
+"""The note of a turn that has the warm start's probabilities."""
+
 _FAVOURITES = 3
 """So many of each part's best commands are noted, even if the search did not visit them."""
 

@@ -9,10 +9,10 @@ from typing import Any
 
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Played
+from pz_agents.acting.comparison import WIN_BONUS, Outcome, win_rate
+from pz_agents.acting.first_win import FirstWin, is_random
 from pz_agents.acting.returns import BestReturns
 from pz_agents.acting.reward_scales import RewardScales
-from pz_agents.acting.warm_start.first_win import FirstWin, is_random
-from pz_agents.acting.warm_start.validation import WIN_BONUS, Outcome, win_rate
 from pz_agents.training import stopping
 from pz_agents.training.stopping import MIN_SPAN, TASKS
 from pz_agents.training.trend import MAX_SPAN, Trend

@@ -144,7 +144,7 @@ def lower_idle(moment: PriorInput, answer: ActionScores) -> ActionScores:
 
 
 class RootPrior(Protocol):
-    """Scores the commands at the root of a search; see ``priorzero.prior.LanguagePrior``."""
+    """Scores the commands at the root of a search; see ``priors.language.LanguagePrior``."""
 
     @property
     def settings(self) -> Any:
@@ -183,7 +183,7 @@ def learning_part(prior: object) -> LearningPrior:
 
 
 class ListProposer(Protocol):
-    """Adds commands to a game's lists; see ``priorzero.proposals.Proposer``."""
+    """Adds commands to a game's lists; see ``priors.proposals.Proposer``."""
 
     def complete_lists(self, arrivals: Sequence[Arrival]) -> list[Mapping[str, Any]]:
         """Return each arrival's ``info``, with a longer list and an ``OFFER`` where it proposes."""

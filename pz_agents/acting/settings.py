@@ -51,6 +51,11 @@ class PlaySettings(RunSettings):
         return False
 
     @property
+    def searches_tree(self) -> bool:
+        """Whether MCTS in a latent world model chooses the commands."""
+        return False
+
+    @property
     def samples_commands(self) -> bool:
         """Whether the prior writes them anew in every turn, so that a state begins without any."""
         return False

@@ -5,7 +5,7 @@ They hold what all of them share: the games, the counters and the list of phases
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import (
@@ -19,7 +19,6 @@ from pz_agents.acting.collector import (
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.phases import Phase, Search
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.policy_records.play import record_of_settings, write_play_record
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluation import Evaluation
@@ -33,6 +32,17 @@ from pz_envs.catalog import find
 from pz_envs.errors import ConfigError
 
 
+class WarmPlayer(Protocol):
+    """What a verdict asks of a warm start; see ``planner/warm_start/state.py``."""
+
+    @property
+    def needs_more_steps(self) -> bool:
+        """Whether its limit of steps has frozen a warm start that should learn on."""
+
+    def build_actor(self) -> BaseActor:
+        """Build the actor that plays by the warm start alone."""
+
+
 class CollectingTrainer(Trainer):
     """Plays and counts the episodes of a run's games. A subclass makes ``games``, and learns.
 
@@ -43,7 +53,7 @@ class CollectingTrainer(Trainer):
     """
 
     settings: PlaySettings
-    warm_start: WarmStart | None = None
+    warm_start: WarmPlayer | None = None
 
     def __init__(self) -> None:
         self.games: list[Collector] = []

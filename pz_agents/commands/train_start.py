@@ -13,7 +13,7 @@ from pz_agents.learner.workload import find_workload
 from pz_agents.llm_rl.layout import fit_layout
 from pz_agents.models.files.commits import keep_commits
 from pz_agents.models.prices import parse_price
-from pz_agents.priorzero.served import is_served
+from pz_agents.priors.served import is_served
 from pz_agents.settings.report import list_remarks
 from pz_agents.settings.sources import read_config
 from pz_agents.training.inputs import find_stored_commits, find_working_folder

@@ -9,7 +9,7 @@ from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.config import parse_settings
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.prior import TextPrior
+from pz_agents.planner.policy_head import TextPrior
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError

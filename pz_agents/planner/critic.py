@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from pz_agents.planner.prior import PolicyHead, log_softmax_by_state
+from pz_agents.planner.policy_head import PolicyHead, log_softmax_by_state
 from pz_agents.planner.reader.encoding import Batch
 from pz_agents.planner.reader.memory import State
 from pz_agents.planner.reader.network import Reader

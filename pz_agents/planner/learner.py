@@ -22,7 +22,7 @@ from pz_agents.planner.looks import find_looks, has_costly_wins
 from pz_agents.planner.model_learner import ModelLearner, Record
 from pz_agents.planner.partial_credit import pays_for_early_defeat, without_credit
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.prior import TextPrior
+from pz_agents.planner.policy_head import TextPrior
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.reader.memory import MAX_INSTRUCTION_TOKENS, MAX_OBSERVATION_TOKENS
 from pz_agents.planner.replay import Episode, find_steps

@@ -14,7 +14,7 @@ from pz_agents.migrate import upgrade_planner
 from pz_agents.planner.critic import Critic, Inputs, count_tries
 from pz_agents.planner.graph import Node
 from pz_agents.planner.kept_graph import KnownWins, Route
-from pz_agents.planner.prior import PolicyHead, TextPrior
+from pz_agents.planner.policy_head import PolicyHead, TextPrior
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.reader.encoding import Batch, encode
 from pz_agents.planner.reader.memory import State

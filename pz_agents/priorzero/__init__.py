@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from pz_agents.acting.root_prior import ActionScores, LearningPrior
-    from pz_agents.priorzero.prior import LanguagePrior
-    from pz_agents.priorzero.targets import StoredTurn
+    from pz_agents.priors.language import LanguagePrior
+    from pz_agents.priors.training.targets import StoredTurn
     from pz_agents.unizero.root import (
         ImprovedRoot,
         Root,
@@ -43,7 +43,7 @@ _MODULES = {
     "ActionScores": "acting.root_prior",
     "Encoder": "worldmodel.texts",
     "ImprovedRoot": "unizero.root",
-    "LanguagePrior": "priorzero.prior",
+    "LanguagePrior": "priors.language",
     "LearningPrior": "acting.root_prior",
     "Root": "unizero.root",
     "RootInput": "unizero.root",
@@ -51,7 +51,7 @@ _MODULES = {
     "SearchOutput": "unizero.root",
     "Selection": "unizero.root",
     "StateText": "worldmodel.texts",
-    "StoredTurn": "priorzero.targets",
+    "StoredTurn": "priors.training.targets",
 }
 
 

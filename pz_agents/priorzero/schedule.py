@@ -100,7 +100,7 @@ class PriorZeroSchedule(Schedule):
 
 def _describe_other_kind(settings: GuidedSettings) -> str:
     """Return how a chat API is asked, if that is not as the settings have it."""
-    asked = settings.guide
+    asked = settings.prior_settings
     if not asked.ranks or asked == settings.language:
         return ""
     return (

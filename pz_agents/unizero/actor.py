@@ -16,10 +16,9 @@ from pz_agents.acting.actor import (
     Position,
     prior_metrics,
 )
-from pz_agents.acting.choice_notes import describe_parts
+from pz_agents.acting.choice_notes import WARM_START_NOTE, describe_parts
 from pz_agents.acting.loop_trial import LoopTrial
 from pz_agents.acting.root_prior import ActionScores, RootPrior
-from pz_agents.acting.warm_start.actor import WARM_START_NOTE
 from pz_agents.search.mcts import (
     Planner,
     Roots,

@@ -18,8 +18,8 @@ from pz_agents.acting.collector import PARTIAL_LISTS, Collector, Played, mean
 from pz_agents.acting.policy_files import find_start
 from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.acting.root_prior import RootPrior
-from pz_agents.acting.warm_start.actor import WarmPrior
-from pz_agents.acting.warm_start.policy import WarmPolicy
+from pz_agents.planner.warm_start.actor import WarmPrior
+from pz_agents.planner.warm_start.policy import WarmPolicy
 from pz_agents.training._run_files import read_json, write_json, write_tensors
 from pz_agents.unizero.base_method import make_method
 from pz_agents.unizero.delay import DelayedBatches

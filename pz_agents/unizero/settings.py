@@ -5,7 +5,7 @@ from typing import ClassVar, Literal, Self
 import pydantic
 
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.acting.warm_start.settings import OptionalWarmStart
+from pz_agents.acting.warm_start_settings import OptionalWarmStart
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.unizero.sections import (
@@ -232,6 +232,11 @@ class LatentSettings(PlaySettings):
     def reads_hidden_states(self) -> bool:
         """Whether the world model and the heads read the language model's hidden states."""
         return self.encoder.reader == "hidden"
+
+    @property
+    def searches_tree(self) -> bool:
+        """Whether MCTS chooses the commands, and no baseline does in its place."""
+        return not (self.tasks or self.frontier)
 
     @property
     def improves(self) -> bool:

@@ -6,10 +6,10 @@ from typing import Any, get_args
 from pz_agents.acting.actor import ActorAgent, BaseActor, Mode
 from pz_agents.acting.policy_files import load_weights, policy_folder
 from pz_agents.acting.root_prior import RootPrior
-from pz_agents.acting.warm_start.actor import WarmActor, WarmPrior, warn_of_mode
-from pz_agents.acting.warm_start.policy import WarmPolicy
 from pz_agents.algorithms import find_trainer
 from pz_agents.config import parse_settings
+from pz_agents.planner.warm_start.actor import WarmActor, WarmPrior, warn_of_mode
+from pz_agents.planner.warm_start.policy import WarmPolicy
 from pz_agents.unizero.base_method import make_method
 from pz_agents.unizero.policy_files import make_world_model, read_policy
 from pz_agents.unizero.root import make_root_policy

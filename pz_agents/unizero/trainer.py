@@ -13,10 +13,10 @@ from typing import Any, ClassVar
 import torch
 
 from pz_agents.acting.evaluation import evaluate
-from pz_agents.acting.phases import SearchAfterWarmUp, WarmUp
 from pz_agents.acting.policy_files import find_start
 from pz_agents.acting.trainer import CollectingTrainer
-from pz_agents.acting.warm_start.phase import WarmStart
+from pz_agents.planner.warm_start.phases import SearchAfterWarmUp, WarmUp
+from pz_agents.planner.warm_start.state import WarmStart
 from pz_agents.types import Trajectory
 from pz_agents.unizero.learner import Alter, LatentLearner
 from pz_agents.unizero.root import load_root_class
@@ -37,6 +37,7 @@ class LatentTrainer(CollectingTrainer):
     Settings: ClassVar[Any] = LatentSettings
 
     settings: LatentSettings
+    warm_start: WarmStart | None
 
     def __init__(
         self,

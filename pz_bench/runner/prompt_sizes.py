@@ -113,7 +113,7 @@ def _find_model(job: Job) -> str | None:
         return None
     settings = training_settings(spec) if spec.is_trained else None
     if language := getattr(settings, "language", None):
-        from pz_agents.priorzero.prior import PRIORS  # these import torch
+        from pz_agents.priors.language import PRIORS  # these import torch
         from pz_agents.priorzero.settings import GuidedSettings
 
         is_known = isinstance(settings, GuidedSettings) and language.kind in PRIORS
@@ -165,7 +165,9 @@ def _measure_prior(spec: CellSpec, model: Any, game: ProbedGame) -> PromptSizes:
         lengths.append(len(prior._ask(state)))
         history = (*state.history, (turn.observation, command, 0.0))
         state = replace(state, history=history, past_lists=(*state.past_lists, commands))
-    return _extend(model, lengths, lengths, settings.guide.as_asked().history, spec.max_turns)
+    return _extend(
+        model, lengths, lengths, settings.prior_settings.as_asked().history, spec.max_turns
+    )
 
 
 def _extend(

@@ -8,7 +8,7 @@ from pz_agents.learner.memory import Machine
 from pz_agents.llm_rl.layout import fit_layout
 from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal, describe_rehearsals
 from pz_agents.llm_rl.stand_in import ROLES
-from pz_agents.priorzero.rehearsal import PriorRehearser
+from pz_agents.priors.rehearsal import PriorRehearser
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.estimates import sister_key

@@ -22,7 +22,7 @@ LAYERS = (
     "algorithms data policy_records",
     "training settings learner cluster",
     "llm_rl experience",
-    "search worldmodel acting",
+    "search worldmodel acting priors",
     "unizero planner go_explore",
     "priorzero",
     "baselines pretraining",
@@ -127,10 +127,10 @@ MIGRATION_IMPORTERS = {
         pz_agents/migrate.py pz_envs/alfworld/env.py pz_envs/datasets.py pz_envs/webshop/env.py
     """,
     "pz_agents.migrate": """
-        pz_agents/acting/warm_start/phase.py
+        pz_agents/planner/warm_start/state.py
         pz_agents/planner/policy.py pz_agents/policy_records/play.py
         pz_agents/policy_records/runs.py
-        pz_agents/priorzero/language.py pz_agents/priorzero/ppo/learner.py
+        pz_agents/priors/training/loss.py pz_agents/priorzero/ppo/learner.py
         pz_agents/rollout/store.py pz_agents/sdk/stored_objects.py
         pz_agents/training/resuming.py
         pz_agents/training/verdict/__init__.py pz_agents/training/weights_once.py
@@ -167,7 +167,7 @@ def test_a_layer_imports_only_itself_and_those_below():
 @pytest.mark.parametrize(
     ("folder", "others"),
     [
-        ("unizero", "planner go_explore"),
+        ("unizero", "go_explore"),
         ("planner", "unizero go_explore"),
         ("go_explore", "planner"),
     ],

@@ -4,7 +4,7 @@ import numpy as np
 
 from pz_agents.acting.root_prior import ActionScores, LearningPrior
 from pz_agents.config import merge_settings
-from pz_agents.priorzero.prior import LanguagePrior
+from pz_agents.priors.language import LanguagePrior
 from pz_agents.settings import resolve
 from pz_agents.unizero.root import RootPolicy
 from pz_agents.worldmodel.texts import Encoder

@@ -20,7 +20,9 @@ def _in_agents(names):
 PARTS = {
     "envs": ("envs/",),
     "bench": ("bench/",),
-    "search": _in_agents("acting baselines go_explore planner priorzero search unizero worldmodel"),
+    "search": _in_agents(
+        "acting baselines go_explore planner priors priorzero search unizero worldmodel"
+    ),
     "language": _in_agents("algorithms data llm_rl models pretraining prompting rollout sdk"),
     "cluster": _in_agents("cluster learner runtime"),
 }

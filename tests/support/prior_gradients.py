@@ -10,9 +10,9 @@ import numpy as np
 import torch
 
 from pz_agents.models import load_model
-from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.prior import Decision
-from pz_agents.priorzero.settings import LanguageLearnerSettings
+from pz_agents.priors.language import Decision
+from pz_agents.priors.training.loss import LanguageLearner
+from pz_agents.priors.training.settings import LanguageLearnerSettings
 
 CASES = {
     "standard": {"sft_weight": 0.0, "rft_weight": 1.0, "rft": "clipped", "critic": "world_model"},

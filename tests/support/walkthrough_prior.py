@@ -18,9 +18,9 @@ from tiny_recipe import CHAT_TEMPLATE, SPECIAL_TOKENS
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
-from pz_agents.priorzero.settings import LanguageLearnerSettings
+from pz_agents.priors.language import LanguagePrior, LanguageSettings
+from pz_agents.priors.training.loss import LanguageLearner
+from pz_agents.priors.training.settings import LanguageLearnerSettings
 from pz_envs.errors import InfraError
 from pz_envs.seeding import generator
 

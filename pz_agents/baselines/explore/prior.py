@@ -8,9 +8,9 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import AgentError
 from pz_agents.models import open_model
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings
-from pz_agents.priorzero.settings import LanguageLearnerSettings
+from pz_agents.priors.language import Decision, LanguagePrior, LanguageSettings
+from pz_agents.priors.training.loss import LanguageLearner
+from pz_agents.priors.training.settings import LanguageLearnerSettings
 from pz_agents.search.mcts import softmax
 
 _BATCH = 8

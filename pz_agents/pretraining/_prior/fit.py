@@ -20,7 +20,7 @@ from pz_agents.models._cpu import uses_bfloat16
 from pz_agents.models._trie_scores import Arithmetic, candidate_log_probs
 from pz_agents.pretraining._prior.lessons import Lesson
 from pz_agents.pretraining._prior.recipe import PriorRecipe
-from pz_agents.priorzero.prior import LanguagePrior
+from pz_agents.priors.language import LanguagePrior
 from pz_agents.types import Ids
 from pz_envs.seeding import generator
 

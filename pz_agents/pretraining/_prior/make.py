@@ -32,7 +32,7 @@ from pz_agents.pretraining._prior.lessons import (
 )
 from pz_agents.pretraining._prior.recipe import PriorRecipe
 from pz_agents.pretraining._tokenizer import END, PAD, save_tokenizer, train_tokenizer
-from pz_agents.priorzero.prior import LanguageSettings, TranscriptPrior
+from pz_agents.priors.language import LanguageSettings, TranscriptPrior
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import check_output, write_atomic

@@ -24,14 +24,14 @@ from pz_agents.learner.critic import Critic, policy_and_critic
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.rewards import Rewards
 from pz_agents.migrate import upgrade_ppo_state
-from pz_agents.priorzero.language import BETAS
-from pz_agents.priorzero.model_files import FOLDER
+from pz_agents.priors.model_files import FOLDER
+from pz_agents.priors.training.loss import BETAS
+from pz_agents.priors.training.replay_view import ReplayView
+from pz_agents.priors.training.rows import make_visits_row
+from pz_agents.priors.training.targets import compute_target, load_target
+from pz_agents.priors.training.trainer import UpdatedPriorTrainer
 from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.priorzero.ppo.trials import State, Trials
-from pz_agents.priorzero.prior_trainer import UpdatedPriorTrainer
-from pz_agents.priorzero.replay_view import ReplayView
-from pz_agents.priorzero.rows import make_visits_row
-from pz_agents.priorzero.targets import compute_target, load_target
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.settings import (
@@ -69,7 +69,9 @@ def make_learners(
     settings: PpoSettings, model: Any, shards: Shards | None = None
 ) -> tuple[PolicyUpdater, Critic | None]:
     """Return policy and critic, in the process of the run or, with ``shards``, in a rank."""
-    imitation = Imitation(settings.sft_weight, settings.guide.reduction, settings.root.temperature)
+    imitation = Imitation(
+        settings.sft_weight, settings.prior_settings.reduction, settings.root.temperature
+    )
     kind = partial(ImitatingUpdater, imitation=imitation)
     updaters = policy_and_critic(settings.training(), model, shards=shards, make_policy=kind)
     for updater in filter(None, updaters):
@@ -185,7 +187,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         settings = self.settings
         prior, states, visits = self._trials.prior, [], []
         for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, random)):
-            moment = memory.moment(segment, turn, settings.guide.history)
+            moment = memory.moment(segment, turn, settings.prior_settings.history)
             target = np.zeros(0)  # a state whose commands were sampled shows none
             if moment.commands:
                 target = compute_target(self._target, memory, segment, turn)

@@ -25,13 +25,13 @@ from pz_agents.models.protocol import (
     LanguageModel,
     encode_after,
 )
-from pz_agents.priorzero._prompts import drop_reply_format, fit_transcript, shorten, show_forms
-from pz_agents.priorzero.prior import (
+from pz_agents.priors.language import (
     LanguagePrior,
     LanguageSettings,
     OwnPromptPrior,
     TranscriptPrior,
 )
+from pz_agents.priors.prompts import drop_reply_format, fit_transcript, shorten, show_forms
 from pz_agents.prompting.conversation import spell_command
 from pz_agents.types import Ids
 from pz_envs.errors import ConfigError
@@ -91,7 +91,7 @@ class AnswerPrior(LanguagePrior):
     def __init__(self, model: LanguageModel, settings: PromptSettings) -> None:
         import jinja2
 
-        super().__init__(model, settings.guide)
+        super().__init__(model, settings.prior_settings)
         path = Path(settings.prompt_template or _BUILT_IN)
         try:
             self._template_text = path.read_text("utf-8")
@@ -210,7 +210,7 @@ class _TranscriptAnswerPrior(TranscriptPrior):
     stops = ("\n",)
 
     def __init__(self, model: LanguageModel, settings: PromptSettings) -> None:
-        super().__init__(model, settings.guide)
+        super().__init__(model, settings.prior_settings)
         self.reply_tokens = min(settings.max_new_tokens, _COMMAND_TOKENS)
         self._room = min(settings.prompt_max_len, model.max_context - self.reply_tokens)
 
@@ -238,7 +238,7 @@ class _OwnAnswerPrior(OwnPromptPrior):
     stops = ()
 
     def __init__(self, model: LanguageModel, settings: PromptSettings) -> None:
-        super().__init__(model, settings.guide)
+        super().__init__(model, settings.prior_settings)
         self.reply_tokens = settings.max_new_tokens
 
     def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
@@ -269,7 +269,7 @@ def make_answer_prior(
     model: LanguageModel, settings: PromptSettings
 ) -> AnswerPrior | _TranscriptAnswerPrior | _OwnAnswerPrior:
     """Return the prior of ``priorzero-ppo`` that ``language.kind`` names."""
-    if settings.guide.kind == "own":
+    if settings.prior_settings.kind == "own":
         return _OwnAnswerPrior(model, settings)
-    is_transcript = settings.guide.kind == "transcript"
+    is_transcript = settings.prior_settings.kind == "transcript"
     return (_TranscriptAnswerPrior if is_transcript else AnswerPrior)(model, settings)

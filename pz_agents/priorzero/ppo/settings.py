@@ -11,8 +11,8 @@ from pz_agents.config import Settings
 from pz_agents.learner.workload import Workload
 from pz_agents.methods import list_preset_names
 from pz_agents.models.protocol import LanguageModel
+from pz_agents.priors.language import LanguagePrior
 from pz_agents.priorzero.ppo.prompts import make_answer_prior
-from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.rollout.programs import single
 from pz_agents.training.settings import (
@@ -92,15 +92,15 @@ class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
 
     def prior(self, model: LanguageModel) -> LanguagePrior:
         """Return what asks ``model`` for its opinion: in the prompts that it is trained on."""
-        if self.guide.ranks:  # a chat API, which is frozen
+        if self.prior_settings.ranks:  # a chat API, which is frozen
             return super().prior(model)
         return make_answer_prior(model, self)
 
     def explain_refusal(self) -> str | None:
         """Also refuse a `prompt_template` that the prior would not read."""
-        if self.prompt_template and self.guide.kind != "score":
+        if self.prompt_template and self.prior_settings.kind != "score":
             return (
-                f"language.kind is {self.guide.kind}, which has its own prompt. Leave "
+                f"language.kind is {self.prior_settings.kind}, which has its own prompt. Leave "
                 "prompt_template out, or set language.kind=score"
             )
         return super().explain_refusal()

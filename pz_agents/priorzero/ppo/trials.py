@@ -229,7 +229,7 @@ class Trials:
         """Play greedily from the ``outcome`` of ``command``; return the later, discounted gains."""
         total = 0.0
         for turn in range(1, self._settings.max_turns - moment.turn):
-            moment = _advance(moment, command, outcome, self._settings.guide.history)
+            moment = _advance(moment, command, outcome, self._settings.prior_settings.history)
             command = self._choose_greedily(moment)
             if not command:
                 break

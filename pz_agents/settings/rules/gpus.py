@@ -223,7 +223,7 @@ def _list_layouts(settings: Any) -> list[dict[str, Any]]:
         return []
     machine = Machine.parse(settings.preset_gpus)
     if settings.own_algorithm == "priorzero":  # its prior may need no engine, or the network itself
-        prior, has_lists = settings.guide, all(map(settings.has_list, settings.games))
+        prior, has_lists = settings.prior_settings, all(map(settings.has_list, settings.games))
         writes = prior.ranks or prior.reasoning or not has_lists
         if ":" in prior.kind or (settings.reads_hidden_states and not writes):
             return [{"engines": 0, "learner_ranks": machine.gpus}]

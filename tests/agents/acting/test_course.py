@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from pz_agents.acting.collector import Played
+from pz_agents.acting.comparison import Outcome
 from pz_agents.acting.course import Course
 from pz_agents.acting.root_prior import PriorInput
-from pz_agents.acting.warm_start.validation import Outcome
 from pz_agents.migrate import upgrade_warm_start_phase
 from pz_agents.training.stopping import TASKS
 

@@ -9,11 +9,11 @@ from typer.testing import CliRunner
 from pz_agents import load_agent, play_held_out
 from pz_agents.acting.actor import RANDOM_PLAY
 from pz_agents.acting.collector import Played
+from pz_agents.acting.comparison import Validation
+from pz_agents.acting.first_win import FirstWin
 from pz_agents.acting.loop_trial import LoopTrial
 from pz_agents.acting.returns import BestReturns
 from pz_agents.acting.reward_scales import RewardScales
-from pz_agents.acting.warm_start.first_win import FirstWin
-from pz_agents.acting.warm_start.validation import Validation
 from pz_agents.algorithms import find_trainer
 from pz_agents.cli import app
 from pz_agents.training.ending import Ending, advise_training_on, read_ending

@@ -15,11 +15,11 @@ from pz_agents.acting.actor import ActorAgent
 from pz_agents.algorithms import load_trainer
 from pz_agents.models import _trie_scores, load_model, model_folder
 from pz_agents.policy_records.play import PlayRecord, read_play_record, write_play_record
-from pz_agents.priorzero.prior import LanguageSettings, TranscriptPrior, make_prior
-from pz_agents.priorzero.replay_view import ReplayView
-from pz_agents.priorzero.rows import make_rows
-from pz_agents.priorzero.ruin_check import RuinCheck
-from pz_agents.priorzero.targets import make_decisions
+from pz_agents.priors.language import LanguageSettings, TranscriptPrior, make_prior
+from pz_agents.priors.training.replay_view import ReplayView
+from pz_agents.priors.training.rows import make_rows
+from pz_agents.priors.training.ruin_check import RuinCheck
+from pz_agents.priors.training.targets import make_decisions
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out

@@ -28,7 +28,7 @@ from pz_agents.models.size import ALWAYS_GPU, ANY_GPU
 from pz_agents.models.transformers import HOST
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.models.weights.adapters import add_adapter, has_adapter, merged_state
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
+from pz_agents.priors.language import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
 from pz_agents.training import checkpoint
 from pz_agents.training.resuming import keep_stored_values

@@ -42,7 +42,7 @@ from pz_agents.learner.state import trained_weights
 from pz_agents.learner.weight_sender import RankSender
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
-from pz_agents.priorzero.prior import Decision
+from pz_agents.priors.language import Decision
 from pz_agents.priorzero.prior_trainer import make_learners
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.runtime import LostError, open_runtime

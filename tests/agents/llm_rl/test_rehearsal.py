@@ -17,7 +17,7 @@ from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.rehearsal import Rehearser
 from pz_agents.llm_rl.rehearsal_checks import measure_prompts
 from pz_agents.models import tiny_folder
-from pz_agents.priorzero.rehearsal import PriorRehearser
+from pz_agents.priors.rehearsal import PriorRehearser
 from pz_agents.training.run import settings_of
 from pz_bench import cli as bench
 from pz_envs.scienceworld.engine import missing_engine

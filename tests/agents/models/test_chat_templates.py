@@ -17,7 +17,7 @@ from transformers import PreTrainedTokenizerFast
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.protocol import Completion, close_reply, encode_after
-from pz_agents.priorzero.prior import LABEL, LanguagePrior, LanguageSettings
+from pz_agents.priors.language import LABEL, LanguagePrior, LanguageSettings
 from pz_agents.serving import api
 
 MARKS = ("<s>", "</s>", "<|end|>", "<|stop|>", "<|user|>", "<|assistant|>", "<|system|>")

@@ -15,7 +15,8 @@ from pz_agents.models import GenerateRequest
 from pz_agents.models._cpu import half_precision
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights import mapped
-from pz_agents.priorzero.prior_trainer import PriorTrainer, SearchPriorTrainer
+from pz_agents.priors.training.trainer import PriorTrainer
+from pz_agents.priorzero.prior_trainer import SearchPriorTrainer
 from pz_agents.settings import resolve
 from pz_agents.training.settings import TrainSettings
 

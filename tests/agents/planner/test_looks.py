@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from pz_agents.planner.guided.trainer import TextTrainer
 from pz_agents.planner.looks import find_looks
 from pz_agents.planner.replay import Episode
-from pz_agents.priorzero.text.trainer import TextTrainer
 from pz_agents.training.run import settings_of
 
 CLINIC = Path(__file__).parents[3] / "benchmarks/games/clinic.py:Clinic"

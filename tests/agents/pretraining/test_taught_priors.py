@@ -27,12 +27,12 @@ from pz_agents.pretraining._prior.lessons import (
 )
 from pz_agents.pretraining._prior.recipe import RECIPES, PriorRecipe
 from pz_agents.pretraining.cli import teach_prior
-from pz_agents.priorzero._prompts import recent_turns, write_transcript
-from pz_agents.priorzero.language import LanguageLearner
+from pz_agents.priors.language import LanguageSettings, make_prior
+from pz_agents.priors.prompts import recent_turns, write_transcript
+from pz_agents.priors.training.loss import LanguageLearner
+from pz_agents.priors.training.settings import LanguageLearnerSettings
 from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.priorzero.ppo.trials import State, Trials
-from pz_agents.priorzero.prior import LanguageSettings, make_prior
-from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_envs import make_env
 from pz_envs.datasets import find_story
 from pz_envs.errors import ConfigError, DataError

@@ -9,17 +9,17 @@ import numpy as np
 import pytest
 
 from pz_agents.algorithms import find_trainer
+from pz_agents.priors.training.replay_view import ReplayView
 from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.heads.features import Features, add_quotes
+from pz_agents.priorzero.heads.method import Improvement
 from pz_agents.priorzero.ppo.trials import Trials
-from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.schedule import forecast_updates
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
-from pz_agents.unizero.improve.features import Features, add_quotes
-from pz_agents.unizero.improve.method import Improvement
 from pz_bench.view.thinking import read_thinking
 from pz_envs.errors import ConfigError
 from tests.support.chat_prior import ChatPrior

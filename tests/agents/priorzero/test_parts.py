@@ -8,7 +8,7 @@ import pytest
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.evaluation.trained import load_trained
-from pz_agents.priorzero.targets import TARGETS, StoredTurn
+from pz_agents.priors.training.targets import TARGETS, StoredTurn
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out

@@ -8,7 +8,7 @@ import pytest
 import pz_agents
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.commands.train_options import choose_settings
-from pz_agents.priorzero.prior import LanguagePrior
+from pz_agents.priors.language import LanguagePrior
 from pz_agents.rollout import Limits
 from pz_agents.training.run import settings_of, write_settings
 from pz_envs.errors import ConfigError

@@ -13,11 +13,12 @@ from safetensors.torch import load_file
 from pz_agents.acting.policy_files import policy_folder
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.models import load_model
+from pz_agents.priors.language import LanguagePrior, LanguageSettings
+from pz_agents.priors.training.loss import LanguageLearner
+from pz_agents.priors.training.settings import LanguageLearnerSettings
 from pz_agents.priorzero.agent import PriorZeroAgent
-from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.priorzero.schedule import PriorZeroSchedule
-from pz_agents.priorzero.settings import LanguageLearnerSettings, PriorZeroSettings
+from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent

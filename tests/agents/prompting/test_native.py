@@ -11,8 +11,8 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.algorithms.rows import rows_of
 from pz_agents.models import model_folder
 from pz_agents.models.scripted import ScriptedModel
-from pz_agents.priorzero.prior import make_prior
-from pz_agents.priorzero.prior_settings import LanguageSettings
+from pz_agents.priors.language import make_prior
+from pz_agents.priors.settings import LanguageSettings
 from pz_agents.prompting import TEMPLATES, Conversation, ZeroShot, conversation
 from pz_agents.prompting._command_forms import _FORMS_BY_EXAMPLE, summarize_commands
 from pz_agents.prompting._retry_agents import _reply_of

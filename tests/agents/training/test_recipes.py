@@ -170,7 +170,10 @@ def test_adventure_trains_its_prior_as_the_paper_does():
     settings, paper = build("priorzero", ZORK), build("priorzero", ZORK, preset="paper")
     updates = sum(due.language for due in plan_updates(settings))
     assert updates > settings.language_learner.warmup_updates
-    assert (settings.guide.reduction, settings.wm_llm_ratio) == ("mean", paper.wm_llm_ratio)
+    assert (settings.prior_settings.reduction, settings.wm_llm_ratio) == (
+        "mean",
+        paper.wm_llm_ratio,
+    )
     assert not build("priorzero", ZORK, gpus="cpu").trains_language
 
 

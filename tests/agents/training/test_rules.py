@@ -176,7 +176,7 @@ def test_bad_input_is_named():
 def test_served_prior_is_frozen():
     settings = build("priorzero", model="openai:any@http://127.0.0.1:1/v1")
     assert not settings.trains_language
-    assert settings.guide.ranks
+    assert settings.prior_settings.ranks
 
 
 def test_why_gives_reasons(tmp_path):

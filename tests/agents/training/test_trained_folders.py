@@ -26,8 +26,8 @@ from tiny_recipe import tiny_config, tiny_tokenizer
 
 from pz_agents.models import GenerateRequest, load_model, model_folder
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.settings import LanguageLearnerSettings
+from pz_agents.priors.training.loss import LanguageLearner
+from pz_agents.priors.training.settings import LanguageLearnerSettings
 from pz_agents.training import checkpoint
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings

@@ -10,11 +10,11 @@ from pz_agents.algorithms.targets import ReplyTarget
 from pz_agents.learner.command_imitation import Imitation, _improve
 from pz_agents.learner.packing import pack_rows, unpack_rows
 from pz_agents.models.hidden_states import HiddenStates
-from pz_agents.priorzero.hidden_prior import pool_states
-from pz_agents.priorzero.rows import make_reply_row
-from pz_agents.priorzero.targets import ReplyExample
-from pz_agents.unizero.improve.features import read_features
-from pz_agents.unizero.improve.regression import CrossValidatedRidge, fit_ridge, gae, trusted_slope
+from pz_agents.priors.hidden_states import pool_states
+from pz_agents.priors.training.rows import make_reply_row
+from pz_agents.priors.training.targets import ReplyExample
+from pz_agents.priorzero.heads.features import read_features
+from pz_agents.priorzero.heads.regression import CrossValidatedRidge, fit_ridge, gae, trusted_slope
 from pz_agents.unizero.root import RootInput, SearchOutput, Trust, make_root_policy
 from pz_agents.unizero.settings import LatentSettings
 from pz_agents.worldmodel.encoders import HiddenStateEncoder

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 import torch
 
-from pz_agents.priorzero.advantages import estimate_advantages
+from pz_agents.priors.training.advantages import estimate_advantages
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.run import train

@@ -1,0 +1,1 @@
+"""Distils a planner that has learned from rewards into a language model; begin at ``phases.py``."""

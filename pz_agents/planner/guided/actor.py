@@ -1,0 +1,271 @@
+"""The settings, actors and agent of PriorZero over text: a prior guides the planner's search.
+
+    score(a) = the planner's score(a) + w log((1 - e) prior(a) + e / A)
+
+The state lists A commands, and e is small. The prior is of one of two sorts:
+
+- One that reads the situation: softmax(s / prior_temperature) of the model's zero-shot scores, or
+  of PriorZero's head (``situation_prior.py``). It is asked at the root only, and there it also
+  decides which edges the search expands.
+- The planner's learned prior (``learned_prior.py``); it counts unless a plan decides. The policy
+  head adds to its logits what the state and the past tell, and decides which edges are expanded.
+
+The run measures the weight w, so a prior that misleads is turned off: PriorZero in validation tasks
+(``validated_search.py``), and the planner by discounted return (``weights.py``). A planner
+that `is_plain` measures it by undiscounted return, and its prior leaves the edges alone.
+"""
+
+import statistics
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from pz_agents.acting.actor import Position, PriorActor
+from pz_agents.acting.policy_files import policy_folder, read_settings
+from pz_agents.acting.root_prior import ActionScores
+from pz_agents.models import open_model
+from pz_agents.planner.actor import PlannerActor, Play
+from pz_agents.planner.agent import PlannerAgent
+from pz_agents.planner.distill.settings import (
+    load_own_prior,
+)
+from pz_agents.planner.guided.learned_prior import LearnedPrior, has_situation_head
+from pz_agents.planner.guided.settings import GuidedPlannerSettings
+from pz_agents.planner.guided.short_look import choose_kind
+from pz_agents.planner.guided.situation_prior import SituationPrior
+from pz_agents.planner.guided.weights import PriorWeights, discounted_returns
+from pz_agents.planner.policy import Policy
+from pz_agents.planner.policy_head import TextPrior
+from pz_agents.planner.profile import Profile
+from pz_agents.planner.replay import Episode
+from pz_agents.priors.language import (
+    AUTO,
+    LanguagePrior,
+    LanguageSettings,
+    make_prior,
+)
+from pz_agents.priors.model_files import trained_model
+from pz_agents.search.mcts import softmax
+from pz_agents.search.tree import Floats
+from pz_agents.training._run_files import read_json
+from pz_agents.worldmodel.texts import Texts
+from pz_envs.errors import ConfigError
+
+_UNIFORM_SHARE, _LEARNED_UNIFORM_SHARE = 0.05, 0.001
+"""Mixed into the prior, so that no command is ruled out. A learned one ranks unlikely ones too."""
+
+_FAILURE_PENALTY = 10.0
+"""Nats that a learned prior takes from a command for each time it has failed in this episode."""
+
+WEIGHTS_FILE = "prior_weights.json"
+_MODES = ("both", "prior", "llm", "wm")
+
+
+class GuidedPlannerActor(PlannerActor):
+    """Adds weighted zero-shot scores to the planner's. The other arguments are the planner's.
+
+    Attributes:
+        returns: the weight and the return of each training episode that has ended.
+    """
+
+    def __init__(
+        self,
+        policy: Policy,
+        texts: Texts,
+        settings: GuidedPlannerSettings,
+        weights: PriorWeights,
+        **kwargs: Any,
+    ) -> None:
+        super().__init__(policy, texts, settings, **kwargs)
+        self._weights, self._temperature = weights, settings.prior_temperature
+        self._drawn: dict[int, float] = {}
+        self.returns: list[tuple[float, float]] = []
+
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Also draw the prior's weight in a training episode."""
+        super().begin(position, turns, stream)
+        self._drawn[position.slot] = self._weights.draw(stream)
+
+    def finish(self, position: Position) -> None:
+        """Also note the episode's return."""
+        super().finish(position)
+        discount = 1.0 if self._policy.is_plain else self._policy.profile.discount
+        value = discounted_returns(self.finished[-1].episode.rewards, discount)[0]
+        if self.finished[-1].exploration.is_by_scores:
+            self.returns.append((self._drawn[position.slot], value))
+
+    def ask_prior(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[ActionScores]:
+        """Return the prior's weighted log-probs. It is not asked where it could change nothing."""
+        weights = self._weigh(positions)
+        asked = [n for n, weight in enumerate(weights) if weight and len(positions[n].commands) > 1]
+        answers = super().ask_prior([positions[n] for n in asked], [streams[n] for n in asked])
+        opinions = [ActionScores()] * len(positions)
+        for number, answer in zip(asked, answers, strict=True):
+            opinions[number] = answer
+            if answer.scores is not None:
+                scores = weights[number] * _smoothed_log(softmax(answer.scores / self._temperature))
+                opinions[number] = replace(answer, scores=scores)
+                if not self._policy.is_plain:
+                    self._guide_search(positions[number], scores)
+        return opinions
+
+    def _guide_search(self, position: Position, scores: Floats) -> None:
+        """Let the search expand a root's edges by the product of the policy and the prior."""
+        node, commands = self._plays[position.slot].node, position.moment.commands
+        policy = _smoothed_log(np.array([node.prior.get(command, 0.0) for command in commands]))
+        node.root_prior = dict(zip(commands, softmax(policy + scores).tolist(), strict=True))
+
+    def _weigh(self, positions: Sequence[Position]) -> list[float]:
+        best = self._weights.best
+        return [self._drawn.get(position.slot, best) for position in positions]
+
+
+class LearnedPriorActor(GuidedPlannerActor):
+    """Adds the weighted log-probs of a ``learned`` prior; ``alone``: it plays by them alone."""
+
+    def __init__(self, *args: Any, learned: TextPrior, alone: bool = False, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._learned, self._is_alone = learned, alone
+
+    def ask_prior(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[ActionScores]:
+        """Return the prior's weighted log-probs, less the penalties for failures."""
+        if not positions:
+            return []
+        plays = [self._plays[position.slot] for position in positions]
+        lists = [position.moment.commands for position in positions]
+        log_probs = self._learned([play.node.state for play in plays], lists).double().numpy()
+        rows = np.split(log_probs, np.cumsum([*map(len, lists)])[:-1])
+        weights = [1.0] * len(plays) if self._is_alone else self._weigh(positions)
+        opinions = []
+        for play, commands, row, weight in zip(plays, lists, rows, weights, strict=True):
+            scores = _smoothed_log(softmax(row), _LEARNED_UNIFORM_SHARE)
+            failures = _count_failures(play.episode, commands, self._policy.profile)
+            opinions.append(ActionScores(weight * (scores - _FAILURE_PENALTY * failures)))
+        return opinions
+
+    def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:
+        """Return [A] the scores of the commands at the root. Training samples by them."""
+        if self._is_alone and opinion.scores is not None:
+            return opinion.scores
+        has_plan = play.node.is_searched and self._policy.profile.is_deterministic
+        return super().score_commands(play, commands, ActionScores() if has_plan else opinion)
+
+
+class GuidedPlannerAgent(PlannerAgent):
+    """Plays a trained planner with its prior. The other arguments are those of ``PlannerAgent``.
+
+    Args:
+        folder: of a run of ``priorzero-planner``, or of its policy.
+        prior_weight: in place of the weight that the run measured; with 0 the model is not asked
+            for scores.
+        mode: ``both``: the search with the prior; ``prior``: the prior alone; ``llm``: the command
+            that the language model scores highest, with the weights that the run has taught it;
+            ``wm``: the search without the prior.
+
+    Raises:
+        ConfigError: the run is of another algorithm, the weight is negative, or the mode unknown.
+    """
+
+    def __init__(
+        self,
+        *,
+        folder: str,
+        prior_weight: float | None = None,
+        mode: str = "both",
+        **kwargs: Any,
+    ) -> None:
+        if mode == "wm":
+            mode, prior_weight = "both", 0.0
+        place = policy_folder(Path(folder))
+        stored = read_settings(place)
+        if not isinstance(stored, GuidedPlannerSettings):
+            raise ConfigError(f"the run in {folder} is of {stored.algorithm}, and has no prior")
+        if mode not in _MODES:
+            raise ConfigError(f"mode is {', '.join(_MODES)}; got `{mode}`")
+        state = read_json(place / WEIGHTS_FILE)
+        if prior_weight is None:
+            prior_weight = state["best"]
+        if not 0 <= prior_weight < np.inf:
+            raise ConfigError(f"prior_weight is a number from 0; got {prior_weight}")
+        self._weights, self._mode = PriorWeights((prior_weight,)), mode
+        self._load_prior(stored, place, state)
+        kwargs |= {"search": "none"} if mode != "both" else {}
+        super().__init__(folder=folder, **kwargs)
+
+    def _load_prior(self, stored: GuidedPlannerSettings, place: Path, state: Any) -> None:
+        self._prior: LanguagePrior | LearnedPrior | None = None
+        mode = self._mode
+        language, taught = resolve_language(stored, state), trained_model(place)
+        if mode == "llm" or (taught and language.kind == "own"):
+            self._prior = load_own_prior(str(taught or language.model))
+        elif language.is_learned:
+            head = build_head(stored, language, place)
+            head.load_policy(place)
+            if head.reads_situation:
+                self._prior = head
+            else:
+                self.text_prior = head
+        elif self._weights.best or mode == "prior":
+            self._prior = make_prior(open_model(language.model), language)
+
+    def _new_actor(self, policy: Policy, settings: Any, slots: int) -> Any:
+        if self._prior and self._mode != "both":
+            return PriorActor(self._texts, settings, slots, self._prior)
+        given = policy, self._texts, settings, self._weights
+        if learned := self.text_prior:
+            alone = self._mode != "both"
+            return LearnedPriorActor(
+                *given, slots=slots, explore=False, learned=learned, alone=alone
+            )
+        return GuidedPlannerActor(*given, slots=slots, explore=False, prior=self._prior)
+
+
+def resolve_language(
+    settings: GuidedPlannerSettings, state: dict[str, Any] | None
+) -> LanguageSettings:
+    """Return the prior's settings; `auto` becomes the kind in ``state``, or a new choice."""
+    language = settings.language
+    assert language is not None
+    if language.kind != AUTO:
+        return language
+    kind = state["kind"] if state else choose_kind(language, settings)
+    return language.model_copy(update={"kind": kind})
+
+
+def build_head(
+    settings: GuidedPlannerSettings, language: LanguageSettings, policy: Path | None
+) -> LearnedPrior:
+    """Build an untrained head: one like that in ``policy``, or without it that of a new run."""
+    reads_situation = has_situation_head(policy) if policy else settings.variant == "text"
+    return SituationPrior(language) if reads_situation else LearnedPrior(language)
+
+
+def _smoothed_log(prior: Floats, share: float = _UNIFORM_SHARE) -> Floats:
+    return np.log((1 - share) * prior + share / len(prior))
+
+
+def _count_failures(episode: Episode, commands: Sequence[str], profile: Profile) -> Floats:
+    """Return [A] how often each command gained nothing in this situation, or lost in any.
+
+    Where every turn has a cost, only a higher one than usual is a loss.
+    """
+    situations: Sequence[object] = episode.observations
+    if profile.situation == "list":
+        situations = [*map(frozenset, episode.lists)]
+    usual = min(statistics.median(episode.rewards or [0]), 0)
+    failures = Counter(
+        command
+        for situation, command, reward in zip(
+            situations, episode.commands, episode.rewards, strict=False
+        )
+        if reward < usual or (reward <= 0 and situation == situations[-1])
+    )
+    return np.array([failures[command] for command in commands], float)
