@@ -179,6 +179,7 @@ _MOVED_MODULES = {
 No module may take one of the old names again."""
 
 _MOVED_NAMES = {
+    "search.mcts:Planner": "search.mcts:Mcts",
     "priorzero.settings:LanguageLearnerSettings": (
         "priors.training.settings:LanguageLearnerSettings"
     ),

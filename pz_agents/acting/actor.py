@@ -52,17 +52,17 @@ _VISIT_BYTES = 48
 class Position:
     """Where a slot is: the state's text and its commands, by number, and the one played before.
 
-    ``before`` is None at the start of an episode; ``moment`` is the same place as a language model
-    sees it, with the turns before it. ``room`` is what the last heading named, in a text adventure.
-    The last ``unlisted`` commands are missing from the game's list; a full search has found them.
-    ``text`` is the state as an encoder gets it.
+    ``before`` is None at the start of an episode; ``prior_input`` is the same place as a language
+    model sees it, with the turns before it. ``room`` is what the last heading named, in a text
+    adventure. The last ``unlisted`` commands are missing from the game's list; a full search has
+    found them. ``text`` is the state as an encoder gets it.
     """
 
     slot: int
     state: int
     commands: tuple[int, ...]
     before: int | None
-    moment: PriorInput
+    prior_input: PriorInput
     room: str = ""
     score: float = 0.0
     unlisted: int = 0
@@ -103,7 +103,7 @@ class BaseActor:
 
     Args:
         slots: episodes alive at once.
-        history: past turns that a position's ``moment`` shows.
+        history: past turns that a position's ``prior_input`` shows.
 
     Attributes:
         game: the kind of the environment; whoever steps that sets it.
@@ -170,8 +170,8 @@ class BaseActor:
         Raises:
             AgentError: the environment does not list its admissible commands.
         """
-        moment = self._moment(slot, observation, info, before)
-        commands, score = moment.commands, float(info["score"])
+        prior_input = self._build_prior_input(slot, observation, info, before)
+        commands, score = prior_input.commands, float(info["score"])
         if before is None:
             self._rooms[slot] = TitleRooms() if self._play.old_rooms else Rooms()
             self._visits[slot].clear()
@@ -188,12 +188,12 @@ class BaseActor:
             heading += f"{info['instruction']}\n"
         if self._play.read_room:
             heading += f"{rooms.current}\nScore {score:g}\n"
-        text = write_state(moment, heading, visit)
+        text = write_state(prior_input, heading, visit)
         state = self._texts.intern_state(text)
         numbers = tuple(map(self._texts.intern, commands))
-        return Position(slot, state, numbers, before, moment, rooms.place, score, text=text)
+        return Position(slot, state, numbers, before, prior_input, rooms.place, score, text=text)
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Note that a training episode of at most ``turns`` turns begins."""
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
@@ -204,12 +204,12 @@ class BaseActor:
         """Note that a training episode has ended at ``position``, of itself or at a limit."""
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
-        """Return a command for each position; each has a slot and a random stream of its own."""
+        """Return a command for each position; each has a slot and a generator of its own."""
         raise NotImplementedError
 
-    def _moment(
+    def _build_prior_input(
         self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
     ) -> PriorInput:
         """Add a turn to a slot's episode, and return it as a language model sees it."""
@@ -246,14 +246,14 @@ class BaseActor:
         )
 
 
-def write_state(moment: PriorInput, heading: str = "", visit: str = "") -> StateText:
+def write_state(prior_input: PriorInput, heading: str = "", visit: str = "") -> StateText:
     """Return the text that a world model reads of a state, with the hash of its ``visit``.
 
     The state's key stands in place of the proposals.
     """
-    offer = moment.offer
-    listed = moment.commands if offer is None else offer.commands[: offer.listed]
-    body = state_text(moment.observation, listed)
+    offer = prior_input.offer
+    listed = prior_input.commands if offer is None else offer.commands[: offer.listed]
+    body = state_text(prior_input.observation, listed)
     key = "" if offer is None else f"State {offer.key}"
     with_hashes = heading + "\n".join(filter(None, (visit, body, key)))
     return StateText(heading + body, tuple(filter(None, (visit, key))), with_hashes)
@@ -269,37 +269,39 @@ class PriorActor(BaseActor):
         self._prior = prior
 
     def ask_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[ActionScores]:
         """Return the prior's scores of each position's commands, asked in one batch."""
         if self._prior is None or not positions:
             return [ActionScores()] * len(positions)
-        moments = [
-            replace(position.moment, seed=draw_prior_seed(stream))
-            for position, stream in zip(positions, streams, strict=True)
+        prior_inputs = [
+            replace(position.prior_input, seed=draw_prior_seed(rng))
+            for position, rng in zip(positions, rngs, strict=True)
         ]
-        return list(map(lower_idle, moments, self._prior.score_actions(moments)))
+        return list(map(lower_idle, prior_inputs, self._prior.score_actions(prior_inputs)))
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return the prior's favourite in each position."""
-        answers = self.ask_prior(positions, streams)
+        answers = self.ask_prior(positions, rngs)
         positions = list(map(self._add_samples, positions, answers))
-        return list(map(_choose_alone, positions, answers, streams))
+        return list(map(_choose_alone, positions, answers, rngs))
 
     def _add_samples(self, position: Position, answer: ActionScores) -> Position:
         """Give a position without a list the commands that the prior has sampled."""
         if position.commands:
             return position
         commands = answer.samples.commands if answer.samples else _NO_COMMANDS
-        moment = replace(position.moment, commands=commands)
-        return replace(position, commands=tuple(map(self._texts.intern, commands)), moment=moment)
+        prior_input = replace(position.prior_input, commands=commands)
+        return replace(
+            position, commands=tuple(map(self._texts.intern, commands)), prior_input=prior_input
+        )
 
-    def _thoughts(self, opinion: ActionScores) -> Ids | None:
+    def _thoughts(self, prior_output: ActionScores) -> Ids | None:
         """Return the ids that the commands were scored behind, if the prior has reasoned."""
         reasons = self._prior is not None and self._prior.settings.reasoning
-        return opinion.prefix_ids if reasons and opinion.scores is not None else None
+        return prior_output.prefix_ids if reasons and prior_output.scores is not None else None
 
 
 def draw_prior_seed(rng: np.random.Generator) -> int:
@@ -307,26 +309,30 @@ def draw_prior_seed(rng: np.random.Generator) -> int:
     return int(rng.integers(2**31))
 
 
-def _choose_alone(position: Position, opinion: ActionScores, stream: np.random.Generator) -> Choice:
+def _choose_alone(
+    position: Position, prior_output: ActionScores, rng: np.random.Generator
+) -> Choice:
     """Return the language model's favourite; where it failed, any command."""
     count = len(position.commands)
-    scores = opinion.scores
-    place = int(stream.integers(count)) if scores is None else int(np.argmax(scores))
-    metrics = prior_metrics(opinion, None)
+    scores = prior_output.scores
+    place = int(rng.integers(count)) if scores is None else int(np.argmax(scores))
+    metrics = prior_metrics(prior_output, None)
     return Choice(position.commands[place], np.zeros(0), 0.0, statistics=metrics)
 
 
-def prior_metrics(opinion: ActionScores, visits: Floats | None) -> dict[str, float]:
-    """Return what a log wants to know of an opinion; nothing where none was asked for.
+def prior_metrics(prior_output: ActionScores, visits: Floats | None) -> dict[str, float]:
+    """Return the metrics of a prior's output; none where the prior was not asked.
 
     ``llm_agreement`` is 1 where the language model's favourite is among the most visited.
     """
     metrics = {
         f"llm_{'success' if name == 'ok' else name}": value
-        for name, value in opinion.statistics.items()
+        for name, value in prior_output.statistics.items()
     }
-    if opinion.scores is not None and visits is not None:
-        metrics["llm_agreement"] = float(visits[int(np.argmax(opinion.scores))] == visits.max())
+    if prior_output.scores is not None and visits is not None:
+        metrics["llm_agreement"] = float(
+            visits[int(np.argmax(prior_output.scores))] == visits.max()
+        )
     return metrics
 
 
@@ -373,7 +379,7 @@ class ActorAgent(CallableAgent):
             choices = actor.choose(positions, [generator(turn.seed, "search") for turn in asked])
             for turn, position, choice in zip(asked, positions, choices, strict=True):
                 self._before[turn.episode.key] = choice.command
-                commands = (choice.position or position).moment.commands
+                commands = (choice.position or position).prior_input.commands
                 notes: dict[str, Any] = {"value": choice.value, **choice.statistics}
                 if has_partial_list(turn.info):
                     notes["partial_list"] = True

@@ -25,13 +25,16 @@ _REPLY_CHARS = 800
 
 
 def describe_parts(
-    moment: PriorInput, opinion: ActionScores, parts: Mapping[str, Floats], tried: Iterable[int]
+    prior_input: PriorInput,
+    prior_output: ActionScores,
+    parts: Mapping[str, Floats],
+    tried: Iterable[int],
 ) -> dict[str, Any]:
     """Return the notes of one choice.
 
     Args:
-        moment: the state.
-        opinion: the prior's answer in it.
+        prior_input: the state.
+        prior_output: the prior's answer in it.
         parts: by the name of a note, [A] probabilities of the commands.
         tried: the commands, by their index, that are noted beside each part's favourites.
 
@@ -41,11 +44,11 @@ def describe_parts(
     """
     noted = sorted({*tried}.union(*map(_find_favourites, parts.values())))
     notes: dict[str, Any] = {
-        name: {moment.commands[index]: round(float(shares[index]), 4) for index in noted}
+        name: {prior_input.commands[index]: round(float(shares[index]), 4) for index in noted}
         for name, shares in parts.items()
     }
-    replies = [opinion.reply]
-    if offer := moment.offer:
+    replies = [prior_output.reply]
+    if offer := prior_input.offer:
         votes = sorted(zip(offer.commands, offer.votes, strict=True), key=lambda pair: -pair[1])
         notes |= {"proposed": [command for command, vote in votes if vote], "idle": [*offer.idle]}
         replies.insert(0, offer.reply)

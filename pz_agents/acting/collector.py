@@ -57,13 +57,13 @@ _logger = logging.getLogger(__name__)
 class Played:
     """A collected episode; a failed one has a reason in ``error`` and nothing else.
 
-    positions: [L + 1], whose ``moment`` has the texts. choices: [L].
+    positions: [L + 1], whose ``prior_input`` has the texts. choices: [L].
     rewards: [L] as `learns_from` says. values: [L] what the search expected.
     reward: their sum or, in a game without a score, the sum of the game's rewards.
     env, env_seed: the game's id and what decided the episode.
     success: None where the environment tells no maximum. won: whether it told of a win, even so.
     statistics: means over its turns of what the searches said.
-    failed_priors: turns that the language model was asked about and gave no opinion on.
+    failed_priors: turns that the language model was asked about and gave no scores for.
     partial_lists: turns that were played with a list that had taken too long.
     """
 
@@ -85,7 +85,7 @@ class Played:
 
 @dataclass(slots=True, eq=False)
 class _Live:
-    """An episode that is being played; ``key`` names its random streams, ``turns`` is its limit."""
+    """An episode that is being played; ``key`` names its generators, ``turns`` is its limit."""
 
     number: int
     key: str
@@ -282,12 +282,12 @@ class Collector:
                     count_episode(len(episode.choices))
             ready = [episode for _, episode in sorted(live.items())]
             positions = [episode.position for episode in ready if episode.position is not None]
-            streams = [
+            rngs = [
                 quick_generator(settings.seed, episode.key, len(episode.choices))
                 for episode in ready
             ]
             with self._random.paused():
-                choices = actor.choose(positions, streams)
+                choices = actor.choose(positions, rngs)
             for episode, position, choice in zip(ready, positions, choices, strict=True):
                 episode.positions.append(choice.position or position)
                 episode.choices.append(choice)
@@ -344,7 +344,7 @@ class Collector:
             if choices := live[place].choices:
                 observation, _, has_ended, truncated, info = answer.value
                 # A game that lists its commands need not do so after its last turn.
-                had_list = live[place].positions[-1].moment.offer is None
+                had_list = live[place].positions[-1].prior_input.offer is None
                 has_ended |= truncated and had_list and info["admissible_commands"] is None
                 command = actor.texts.string(choices[-1].command)
             else:
@@ -379,8 +379,8 @@ class Collector:
             actor.note_step(place, env, 0.0)
             live.position = actor.position(place, observation, info, None)
             if live.explores:
-                stream = generator(self._settings.seed, live.key, "begin")
-                actor.begin(live.position, live.turns, stream)
+                rng = generator(self._settings.seed, live.key, "begin")
+                actor.begin(live.position, live.turns, rng)
             live.partial_lists += has_partial_list(info)
             return None
         observation, reward, terminated, truncated, info = answer.value

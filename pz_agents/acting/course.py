@@ -117,7 +117,7 @@ class Course:
         if wins_all and (plays_alone or not is_memorized):
             return stopping.find_solved(outcomes, trend, len(self.first_wins))
 
-        states = (position.moment for episode in episodes for position in episode.positions)
+        states = (position.prior_input for episode in episodes for position in episode.positions)
         characters = sum(len(s.observation) + sum(map(len, s.commands)) for s in states)
         span = _SEARCH_SPAN
         if wins_all or warm_start_wins >= 0.5:

@@ -136,11 +136,11 @@ class ActionScores:
     hidden: PooledStates | None = None
 
 
-def lower_idle(moment: PriorInput, answer: ActionScores) -> ActionScores:
+def lower_idle(prior_input: PriorInput, answer: ActionScores) -> ActionScores:
     """Lower the scores of idle proposals, for a search and for the model alone."""
-    if moment.offer is None or answer.scores is None:
+    if prior_input.offer is None or answer.scores is None:
         return answer
-    return replace(answer, scores=answer.scores - IDLE_NATS * moment.idle)
+    return replace(answer, scores=answer.scores - IDLE_NATS * prior_input.idle)
 
 
 class RootPrior(Protocol):

@@ -117,16 +117,16 @@ class DrrnActor(BaseActor):
 
     @torch.inference_mode()
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return one command a position; each is valued alone, so that the others do not matter."""
         choices = []
-        for position, stream in zip(positions, streams, strict=True):
+        for position, rng in zip(positions, rngs, strict=True):
             count, bags = len(position.commands), self._texts.bags
             texts = (bags([position.state]), bags(position.commands))
             values = self._network(*texts, [0] * count, slice(None)).numpy()
             policy = softmax(values)
-            command = position.commands[stream.choice(count, p=policy)]
+            command = position.commands[rng.choice(count, p=policy)]
             choices.append(Choice(command, policy, float(values.max())))
         return choices
 

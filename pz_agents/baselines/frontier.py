@@ -72,17 +72,17 @@ class FrontierActor(GraphActor, PriorActor):
         """The commands that its searches know."""
         return self._search.commands
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Also decide whether the search plays this episode."""
-        super().begin(position, turns, stream)
-        is_drawn = stream.random() < self._frontier.search_share
+        super().begin(position, turns, rng)
+        is_drawn = rng.random() < self._frontier.search_share
         self._searches[position.slot] = is_drawn or self._explorers[position.slot].is_new
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return the next command of each return, or one that is searched or explores."""
-        stream_of = {p.slot: stream for p, stream in zip(positions, streams, strict=True)}
+        rng_of = {p.slot: rng for p, rng in zip(positions, rngs, strict=True)}
         choices: dict[int, Choice] = {}
         for position in positions:
             if command := self._explorers[position.slot].recorded_command:
@@ -90,19 +90,21 @@ class FrontierActor(GraphActor, PriorActor):
         if returning := [p for p in positions if p.slot in choices and self._searches[p.slot]]:
             self._search.watch(returning)
         searched = [p for p in positions if p.slot not in choices and self._searches[p.slot]]
-        found = self._search.choose(searched, [stream_of[p.slot] for p in searched])
+        found = self._search.choose(searched, [rng_of[p.slot] for p in searched])
         for position, choice in zip(searched, found, strict=True):
             if not self._explorers[position.slot].is_deadly(self._texts.string(choice.command)):
                 choices[position.slot] = choice
         rest = [position for position in positions if position.slot not in choices]
         asked = [position for position in rest if self._explorers[position.slot].wants_advice()]
-        answers = self.ask_prior(asked, [stream_of[position.slot] for position in asked])
-        opinions = {p.slot: opinion for p, opinion in zip(asked, answers, strict=True)}
+        answers = self.ask_prior(asked, [rng_of[position.slot] for position in asked])
+        prior_outputs = {
+            p.slot: prior_output for p, prior_output in zip(asked, answers, strict=True)
+        }
         for position in rest:
-            slot, opinion = position.slot, opinions.get(position.slot)
-            if opinion is not None and (scores := opinion.scores) is not None:
+            slot, prior_output = position.slot, prior_outputs.get(position.slot)
+            if prior_output is not None and (scores := prior_output.scores) is not None:
                 self._explorers[slot].advise((softmax(scores) * len(scores)).tolist())
-            command = self._explorers[slot].explore(stream_of[slot])
-            statistics = prior_metrics(opinion, None) if opinion else {}
+            command = self._explorers[slot].explore(rng_of[slot])
+            statistics = prior_metrics(prior_output, None) if prior_output else {}
             choices[slot] = replace(self._choice(position, command), statistics=statistics)
         return [choices[position.slot] for position in positions]

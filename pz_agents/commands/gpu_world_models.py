@@ -15,7 +15,7 @@ from pz_agents.llm_rl.gpu_check import MOST_GAP, build_model, read_last_step
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models.network.candidates import score_whole
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.search.mcts import Planner
+from pz_agents.search.mcts import Mcts
 from pz_agents.training.run import settings_of
 from pz_agents.unizero.policy_files import make_world_model, read_policy
 from pz_agents.worldmodel.imagination import Imagination
@@ -39,7 +39,7 @@ def train_unizero(folder: Path) -> str:
     settings, _ = read_policy(policy)
     model, texts = make_world_model(settings)
     load_weights(model, policy)
-    planner, slots = Planner(settings.search), list(range(_ROOTS))
+    planner, slots = Mcts(settings.search), list(range(_ROOTS))
     states = [texts.intern(f"Target: {slot % 4}. Current: {slot // 4}.") for slot in slots]
     commands = [texts.intern(command) for command in ("+", "-", "look", "wait")]
 

@@ -46,21 +46,21 @@ class GraphActor(BaseActor):
         """Return where a slot is; with `stall_turns`, its list also has the missing commands."""
         position = super().position(slot, observation, info, before)
         env = self._envs.get(slot)
-        if not self._exploring.stall_turns or env is None or position.moment.offer:
+        if not self._exploring.stall_turns or env is None or position.prior_input.offer:
             return position
         if not (self._by_room and position.room and info["admissible_commands"]):
             return position
         missing = self._graph.missing.find(state_of(position, by_room=True), env)
         return extend_list(position, missing, self._texts)
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Choose where the episode returns to."""
         explorer = Explorer(
             self._graph,
             self._exploring,
             position,
             turns,
-            stream,
+            rng,
             by_room=self._by_room,
             returns=self._returns,
         )
@@ -75,13 +75,13 @@ class GraphActor(BaseActor):
         return not explorer.is_spent
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return the next command of each return, or one that explores."""
         explorers = [self._explorers[position.slot] for position in positions]
         return [
-            self._choice(position, explorer.recorded_command or explorer.explore(stream))
-            for position, explorer, stream in zip(positions, explorers, streams, strict=True)
+            self._choice(position, explorer.recorded_command or explorer.explore(rng))
+            for position, explorer, rng in zip(positions, explorers, rngs, strict=True)
         ]
 
     def _choice(self, position: Position, command: str) -> Choice:

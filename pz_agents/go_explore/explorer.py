@@ -35,16 +35,16 @@ def state_of(position: Position, *, by_room: bool, counters: Sequence[str] = ())
 
     A place that is the whole text ignores the numbers that ``counters`` names.
     """
-    moment = position.moment
-    task = zlib.crc32(moment.instruction.encode())
-    if offer := moment.offer:
+    prior_input = position.prior_input
+    task = zlib.crc32(prior_input.instruction.encode())
+    if offer := prior_input.offer:
         place = f"{task:08x} {offer.place}"
-        return KeyedState(place, position.score, moment.commands, offer.key, offer.listed)
-    place = (by_room and position.room) or hide_counters(moment.observation, counters)
+        return KeyedState(place, position.score, prior_input.commands, offer.key, offer.listed)
+    place = (by_room and position.room) or hide_counters(prior_input.observation, counters)
     if position.unlisted:
-        listed = len(moment.commands) - position.unlisted
-        return ExtendedState(f"{task:08x} {place}", position.score, moment.commands, listed)
-    return State(f"{task:08x} {place}", position.score, moment.commands)
+        listed = len(prior_input.commands) - position.unlisted
+        return ExtendedState(f"{task:08x} {place}", position.score, prior_input.commands, listed)
+    return State(f"{task:08x} {place}", position.score, prior_input.commands)
 
 
 class Explorer:

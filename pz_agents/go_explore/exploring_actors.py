@@ -45,18 +45,18 @@ class ExploringActor(GraphActor, PriorActor):
         """The commands that its searches know."""
         return self._search.commands
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Choose where the episode returns to, or give it to the prior."""
-        super().begin(position, turns, stream)
+        super().begin(position, turns, rng)
         is_first = self._explorers[position.slot].is_new and len(self._graph.goals) == 1
         is_by_prior = is_first and self._prior is not None
         self._prior_turns[position.slot] = self.turn_limit if is_by_prior else 0
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return the next command of the prior and of each return, and search for the others."""
-        choices = self._follow_prior(positions, streams) | {
+        choices = self._follow_prior(positions, rngs) | {
             number: self._choice(position, command)
             for number, position in enumerate(positions)
             if (command := self._explorers[position.slot].recorded_command)
@@ -66,19 +66,19 @@ class ExploringActor(GraphActor, PriorActor):
         rest = [number for number in range(len(positions)) if number not in choices]
         searched = self._search.search(
             [positions[number] for number in rest],
-            [streams[number] for number in rest],
+            [rngs[number] for number in rest],
             [self._measure_novelty(positions[number]) for number in rest],
         )
         choices.update(zip(rest, searched, strict=True))
         return [choices[number] for number in range(len(positions))]
 
     def _follow_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> dict[int, Choice]:
         """Return the prior's favourite by the index of each position in which it plays alone."""
         choices = {}
-        for number, (position, rng) in enumerate(zip(positions, streams, strict=True)):
-            turn, limit = position.moment.turn, self._prior_turns[position.slot]
+        for number, (position, rng) in enumerate(zip(positions, rngs, strict=True)):
+            turn, limit = position.prior_input.turn, self._prior_turns[position.slot]
             if 0 < turn <= limit:
                 *_, gain = self._past[position.slot][-1]
                 if gain > 0:  # it extends the prior's turns, as it does those of an evaluation
@@ -112,11 +112,11 @@ class LoopAvoidingActor(PriorActor):
         self._loops: dict[int, defaultdict[tuple[State, int], float]] = {}
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Count the commands that led here, and search from all positions."""
         for position in positions:
-            by_room = find_family(position.moment.game.family).has_rooms
+            by_room = find_family(position.prior_input.game.family).has_rooms
             slot, state = position.slot, state_of(position, by_room=by_room)
             if position.before is None:
                 self._loops[slot] = defaultdict(float)
@@ -124,7 +124,7 @@ class LoopAvoidingActor(PriorActor):
                 origin = self._states[slot]
                 self._loops[slot][origin, position.before] += _STAY if state == origin else _MOVE
             self._states[slot] = state
-        return self._search.search(positions, streams, list(map(self._count_loops, positions)))
+        return self._search.search(positions, rngs, list(map(self._count_loops, positions)))
 
     def _count_loops(self, position: Position) -> GraphCounts:
         counts, state = self._loops[position.slot], self._states[position.slot]

@@ -32,7 +32,9 @@ def extend_list(position: Position, commands: Sequence[str], texts: Texts) -> Po
     return replace(
         position,
         commands=(*position.commands, *map(texts.intern, commands)),
-        moment=replace(position.moment, commands=(*position.moment.commands, *commands)),
+        prior_input=replace(
+            position.prior_input, commands=(*position.prior_input.commands, *commands)
+        ),
         unlisted=len(commands),
     )
 
@@ -81,11 +83,11 @@ class _ExtendingActor(BaseActor):
         position = self._player.position(slot, observation, info, before)
         needed = self._needed.get(state_of(position, by_room=True).place)
         env = self._envs.get(slot)
-        if not needed or env is None or position.moment.offer:
+        if not needed or env is None or position.prior_input.offer:
             return position
         return extend_list(position, env.find_unlisted_commands(needed), self._texts)
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
-        return self._player.choose(positions, streams)
+        return self._player.choose(positions, rngs)

@@ -60,7 +60,7 @@ class StoppingActor(PriorActor):
         self._stop = next(filter(None, map(find_stop_command, settings.games)))
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Search from the positions that are below their stop score."""
         for position in positions:
@@ -68,9 +68,7 @@ class StoppingActor(PriorActor):
                 place = state_of(position, by_room=True).place
                 self._targets[position.slot] = self._stop_scores.get(place, np.inf)
         playing = [n for n, p in enumerate(positions) if p.score < self._targets[p.slot]]
-        searched = self._search.choose(
-            [positions[n] for n in playing], [streams[n] for n in playing]
-        )
+        searched = self._search.choose([positions[n] for n in playing], [rngs[n] for n in playing])
         choices = dict(zip(playing, searched, strict=True))
         stop = Choice(self._texts.intern(self._stop), np.zeros(0), 0.0, stop=True)
         return [choices.get(number, stop) for number in range(len(positions))]

@@ -67,18 +67,18 @@ class PathActor(BaseActor):
         self._followers: dict[int, Follower] = {}
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return each path's next command; without one, stop or play at random."""
         choices = []
-        for position, stream in zip(positions, streams, strict=True):
+        for position, rng in zip(positions, rngs, strict=True):
             state = state_of(position, by_room=self._by_room, counters=self._counters)
             if position.before is None:
                 path = self._paths.get(state) or self._by_place.get(state.place, ())
                 self._followers[position.slot] = Follower(path)
             command = self._followers[position.slot].command(state)
             stop = not command and self._stop is not None
-            command = command or self._stop or state.commands[stream.integers(len(state.commands))]
+            command = command or self._stop or state.commands[rng.integers(len(state.commands))]
             choices.append(Choice(self._texts.intern(command), np.zeros(0), 0.0, stop=stop))
         return choices
 

@@ -161,12 +161,12 @@ class PlannerActor(PriorActor):
         self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
     ) -> Position:
         """Add a turn to the slot's episode, and return where the slot is."""
-        moment = self._moment(slot, observation, info, before)
-        commands, score, settings = moment.commands, float(info["score"]), self._settings
+        prior_input = self._build_prior_input(slot, observation, info, before)
+        commands, score, settings = prior_input.commands, float(info["score"]), self._settings
         if before is None:
             if settings.search == "environment":
                 check_searchable(self._steps[slot][0], settings)
-            instruction = moment.instruction if settings.read_instruction else ""
+            instruction = prior_input.instruction if settings.read_instruction else ""
             history, graph = self._policy.view.begin(instruction), Graph()
             node = graph.visit(history.observe(observation, commands), commands)
             episode = Episode(instruction, [observation], [commands])
@@ -181,9 +181,9 @@ class PlannerActor(PriorActor):
                 reward = min(reward, 0.0)  # or it learns to forfeit a game for its partial credit
             self._advance(play, command, reward, observation, commands)
         # The planner learns from texts, so its states get no numbers.
-        return Position(slot, 0, tuple(map(self._texts.intern, commands)), before, moment)
+        return Position(slot, 0, tuple(map(self._texts.intern, commands)), before, prior_input)
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Draw how a training episode explores."""
         play, profile, tuning = (
             self._plays[position.slot],
@@ -191,42 +191,34 @@ class PlannerActor(PriorActor):
             self._policy.tuning,
         )
         how = play.exploration
-        how.epsilon = stream.uniform(0, 2) * min(
-            tuning.epsilon, tuning.random_turns / profile.turns
-        )
+        how.epsilon = rng.uniform(0, 2) * min(tuning.epsilon, tuning.random_turns / profile.turns)
         if profile.is_sparse and profile.lacks_gains:
             # Where failed attempts are punished, the critic learns to make none before one wins.
             how.value_floor = -profile.low if tuning.ignore_losses else -math.inf
-            if self._settings.seeks_wins and how.value_floor > 0 and stream.random() < 0.5:
+            if self._settings.seeks_wins and how.value_floor > 0 and rng.random() < 0.5:
                 how.value_floor = 0.0  # high costs would lift the floor above the value of a win
-        how.uses_policy = stream.random() < 0.5
+        how.uses_policy = rng.random() < 0.5
         how.is_greedy = not profile.is_sparse
         # One lucky argument wins some tasks, and ε alone would hardly ever try the others.
-        if tuning.vary_arguments and stream.random() < tuning.vary_arguments * (
-            1 - profile.win_rate
-        ):
-            how.argument_epsilon = stream.random()
+        if tuning.vary_arguments and rng.random() < tuning.vary_arguments * (1 - profile.win_rate):
+            how.argument_epsilon = rng.random()
         graph = self.kept_graph
         if graph is not None and graph.has_many_starts:
             # The networks get more episodes as they win, since they alone play new states.
-            if stream.random() < _GRAPH_SHARE * (1 - profile.win_rate):
-                how.optimism = int(stream.integers(2))
+            if rng.random() < _GRAPH_SHARE * (1 - profile.win_rate):
+                how.optimism = int(rng.integers(2))
                 how.is_greedy = how.is_by_scores = False
         elif graph is not None:
             # A third returns to some turn of the best route and explores there, as in Go-Explore.
-            how.optimism = (0, 1, None)[stream.integers(3)]
-            end = int(stream.integers(2 * len(play.route) + 1)) if how.optimism is None else 0
+            how.optimism = (0, 1, None)[rng.integers(3)]
+            end = int(rng.integers(2 * len(play.route) + 1)) if how.optimism is None else 0
             play.route = play.route[:end]
-        looks = [command for command in position.moment.commands if command in self.looks]
-        if (
-            looks
-            and how.optimism is None
-            and stream.random() < _LOOK_SHARE * (1 - profile.win_rate)
-        ):
-            count = stream.integers(min(len(looks), max(2 * turns // 3, 1))) + 1
-            how.looks = [looks[index] for index in stream.permutation(len(looks))[:count]]
+        looks = [command for command in position.prior_input.commands if command in self.looks]
+        if looks and how.optimism is None and rng.random() < _LOOK_SHARE * (1 - profile.win_rate):
+            count = rng.integers(min(len(looks), max(2 * turns // 3, 1))) + 1
+            how.looks = [looks[index] for index in rng.permutation(len(looks))[:count]]
             how.is_greedy = how.is_by_scores = False
-        elif self.random_share and how.optimism is None and stream.random() < self.random_share:
+        elif self.random_share and how.optimism is None and rng.random() < self.random_share:
             play.exploration = Exploration(epsilon=1.0, is_random=True, is_by_scores=False)
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
@@ -246,9 +238,9 @@ class PlannerActor(PriorActor):
         self.finished.append(play)
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
-        """Search from all positions at once; each has a slot and a random stream of its own."""
+        """Search from all positions at once; each has a slot and a generator of its own."""
         policy, settings = self._policy, self._settings
         plays = [self._plays[position.slot] for position in positions]
         roots = []
@@ -262,16 +254,16 @@ class PlannerActor(PriorActor):
                 roots.append(Root(play.graph, play.node, play.history, env, self._explore))
         policy.evaluate(play.node for play in plays)
         if settings.search == "blind":
-            opinions = [ActionScores()] * len(positions)
+            prior_outputs = [ActionScores()] * len(positions)
             for play in plays:
                 play.node.erase_estimates()
         else:
-            opinions = self.ask_prior(positions, streams)
+            prior_outputs = self.ask_prior(positions, rngs)
         if settings.search == "environment" and not policy.profile.remembers:
             search(policy, roots, expand_in_environment, settings.expansions)
         elif roots and policy.profile.can_imagine:
             self._search_model(roots)
-        return list(map(self._choose, plays, positions, opinions, streams))
+        return list(map(self._choose, plays, positions, prior_outputs, rngs))
 
     def _search_model(self, roots: Sequence[Root]) -> None:
         policy, settings = self._policy, self._settings
@@ -287,7 +279,9 @@ class PlannerActor(PriorActor):
             case "breadth-first":
                 search_breadth_first(policy, roots, settings.expansions)
 
-    def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:
+    def score_commands(
+        self, play: Play, commands: Sequence[str], prior_output: ActionScores
+    ) -> Floats:
         """Return [A] the scores of the commands at the root. Training samples by them."""
         node, how = play.node, play.exploration
         profile, tuning = self._policy.profile, self._policy.tuning
@@ -301,7 +295,7 @@ class PlannerActor(PriorActor):
         is_known = not profile.remembers or (profile.situation and tuning.count_tries)
         penalty = tuning.repeat_penalty if is_known else tuning.repeat_penalty_with_memory
         scores -= self._penalize(play, commands, penalty)
-        total: Floats = scores + (0.0 if opinion.scores is None else opinion.scores)
+        total: Floats = scores + (0.0 if prior_output.scores is None else prior_output.scores)
         return total
 
     def _penalize(self, play: Play, commands: Sequence[str], per_repeat: float) -> Floats:
@@ -360,26 +354,26 @@ class PlannerActor(PriorActor):
         play.has_moved = True
 
     def _choose(
-        self, play: Play, position: Position, opinion: ActionScores, stream: np.random.Generator
+        self, play: Play, position: Position, prior_output: ActionScores, rng: np.random.Generator
     ) -> Choice:
         profile, node, how = self._policy.profile, play.node, play.exploration
         if not profile.remembers:
             play.graph.back_up(profile.discount, profile.low)
-        commands, route = position.moment.commands, play.route
-        scores = self.score_commands(play, commands, opinion)
+        commands, route = position.prior_input.commands, play.route
+        scores = self.score_commands(play, commands, prior_output)
         allowed = self._follow_kept_graph(play, commands)
         temperature = _TIE_BREAK
         if self._explore:
             temperature = self._policy.tuning.temperature * float(
                 np.clip(np.ptp(scores), *_SPREADS)
             )
-        if self._explore and not route and stream.random() < how.epsilon:
+        if self._explore and not route and rng.random() < how.epsilon:
             scores, temperature, how.is_greedy = np.zeros(len(commands)), 1.0, False
         elif allowed is not None:
             scores = np.where(allowed, scores, -np.inf)
-        place = int(np.argmax(scores + temperature * stream.gumbel(size=len(scores))))
-        if allowed is None and how.argument_epsilon and stream.random() < how.argument_epsilon:
-            chosen, place = place, _vary_argument(commands, place, stream)
+        place = int(np.argmax(scores + temperature * rng.gumbel(size=len(scores))))
+        if allowed is None and how.argument_epsilon and rng.random() < how.argument_epsilon:
+            chosen, place = place, _vary_argument(commands, place, rng)
             how.is_greedy &= place == chosen
         if how.looks and (look := how.looks.pop()) in commands:
             place = commands.index(look)
@@ -390,7 +384,7 @@ class PlannerActor(PriorActor):
         else:
             notes = describe_move(node, commands[place], route, profile)
             notes["imagined_steps"] = play.graph.imagined_steps
-        statistics = {"searched": float(is_searched)} | prior_metrics(opinion, None)
+        statistics = {"searched": float(is_searched)} | prior_metrics(prior_output, None)
         if self.random_share:
             statistics[RANDOM_PLAY] = float(how.is_random)
         return Choice(
@@ -398,7 +392,7 @@ class PlannerActor(PriorActor):
             policy=np.zeros(0),
             value=node.backed_up(commands[place], profile.discount),
             statistics=statistics,
-            thoughts=self._thoughts(opinion),
+            thoughts=self._thoughts(prior_output),
             notes=notes,
         )
 

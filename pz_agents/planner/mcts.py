@@ -23,7 +23,7 @@ import numpy as np
 from pz_agents.planner.graph import Edge, Node, discount_for
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.search import Root, Step, add_edges, expand_in_model, find_frontier
-from pz_agents.search.mcts import Expansion, Leaves, Planner, Roots, SearchSettings, softmax
+from pz_agents.search.mcts import Expansion, Leaves, Mcts, Roots, SearchSettings, softmax
 
 # Tried on Sokoban, where half of C_INIT won as often.
 C_INIT = 2.5
@@ -72,7 +72,7 @@ class _Tree:
 class GraphModel:
     """Steps the trees of ``roots`` along their graphs, and imagines the edges that are missing."""
 
-    def __init__(self, policy: Policy, roots: Sequence[Root], planner: Planner) -> None:
+    def __init__(self, policy: Policy, roots: Sequence[Root], planner: Mcts) -> None:
         self._policy, self._discount = policy, policy.profile.discount
         self._range = policy.profile.high - policy.profile.low
         self._optimism = policy.tuning.optimism * self._range
@@ -190,6 +190,6 @@ def search_tree(
 ) -> None:
     """Grow the graphs of ``roots`` by at most one edge a simulation."""
     returns = policy.profile.high - policy.profile.low
-    planner = Planner(SearchSettings(simulations=simulations, c_init=C_INIT, value_floor=returns))
+    planner = Mcts(SearchSettings(simulations=simulations, c_init=C_INIT, value_floor=returns))
     graphs = model(policy, roots, planner)
     planner.search(graphs.roots(), graphs)

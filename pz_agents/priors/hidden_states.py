@@ -58,16 +58,16 @@ class HiddenStatePrior:
             scores.append(states.log_probs)
         return scores
 
-    def _make_request(self, moment: PriorInput, answer: ActionScores) -> ScoreRequest | None:
+    def _make_request(self, prior_input: PriorInput, answer: ActionScores) -> ScoreRequest | None:
         if answer.scores is None:
             return None
         if answer.samples and answer.samples.replies:
             return answer.prefix_ids, answer.samples.replies
         language = self._language
-        prefix = answer.prefix_ids if len(answer.prefix_ids) else language.prefix(moment)
+        prefix = answer.prefix_ids if len(answer.prefix_ids) else language.prefix(prior_input)
         if answer.samples:
-            moment = replace(moment, commands=answer.samples.commands)
-        return prefix, language.candidates(language.replies(moment))
+            prior_input = replace(prior_input, commands=answer.samples.commands)
+        return prefix, language.candidates(language.replies(prior_input))
 
     def _add_states(self, answer: ActionScores, request: ScoreRequest | None) -> ActionScores:
         pooled = self._pooled.get(_key(request)) if request else None

@@ -139,10 +139,10 @@ class LanguagePrior:
         """Return action scores for each state, in order; a failure has no scores.
 
         A failed attempt is made again with another seed, at most `tries` times in all and not
-        after `seconds`. Every moment's ``latency`` is its share of the call's time.
+        after `seconds`. Each state's ``latency`` is its share of the call's time.
         """
         began = time.monotonic()
-        opinions = [ActionScores()] * len(moments)
+        prior_outputs = [ActionScores()] * len(moments)
         retries = [0] * len(moments)
         waiting = list(range(len(moments)))
         for attempt in range(self.settings.tries):
@@ -150,29 +150,32 @@ class LanguagePrior:
                 break
             answers = self._attempt([moments[number] for number in waiting], attempt)
             for number, answer in zip(waiting, answers, strict=True):
-                opinions[number], retries[number] = answer, attempt
-            waiting = [number for number in waiting if opinions[number].scores is None]
+                prior_outputs[number], retries[number] = answer, attempt
+            waiting = [number for number in waiting if prior_outputs[number].scores is None]
         latency = (time.monotonic() - began) / max(len(moments), 1)
         judged = []
-        for opinion, count in zip(opinions, retries, strict=True):
+        for prior_output, count in zip(prior_outputs, retries, strict=True):
             statistics = {"cut": 0.0} if self._writes else {}
             statistics |= {"ok": 0.0, "latency": latency, "retries": float(count)}
-            if opinion.scores is not None:
-                statistics |= {"ok": 1.0, "entropy": entropy(softmax(opinion.scores))}
-            judged.append(replace(opinion, statistics={**statistics, **opinion.statistics}))
+            if prior_output.scores is not None:
+                statistics |= {"ok": 1.0, "entropy": entropy(softmax(prior_output.scores))}
+            judged.append(
+                replace(prior_output, statistics={**statistics, **prior_output.statistics})
+            )
         return judged
 
     def propose(self, moments: Sequence[PriorInput]) -> list[Proposals]:
         """Return the commands that the model writes for each state.
 
-        A moment's ``commands`` are the game's own. What fails proposes nothing.
+        A state's ``commands`` are the game's own. What fails proposes nothing.
         """
         requests, owners = [], []
-        for number, moment in enumerate(moments):
-            if request := self._catch(self._request_proposal, moment):
-                before = moment.offer.requests if moment.offer else 0
+        for number, prior_input in enumerate(moments):
+            if request := self._catch(self._request_proposal, prior_input):
+                before = prior_input.offer.requests if prior_input.offer else 0
                 seeds = [
-                    self._request_seed(moment, before, n) for n in range(self._proposal_samples)
+                    self._request_seed(prior_input, before, n)
+                    for n in range(self._proposal_samples)
                 ]
                 requests += [replace(request, seed=seed) for seed in seeds]
                 owners += [number] * len(seeds)
@@ -195,12 +198,12 @@ class LanguagePrior:
         """The replies that make up one answer of ``propose``."""
         return self.settings.proposals
 
-    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+    def _request_proposal(self, prior_input: PriorInput) -> GenerateRequest:
         """Return the request that lets the model write a command; ``propose`` sets its seed."""
         thinks = self.settings.reasoning
         opening = begin_reply(self.model, REASONING) if thinks else self._label
         tokens = min(self._reply_limit, _COMMAND_TOKENS) + thinks * self._reply_limit
-        prompt = self._prompt(moment, tokens + len(opening), proposes=True)
+        prompt = self._prompt(prior_input, tokens + len(opening), proposes=True)
         stops = () if thinks else ("\n",)
         return GenerateRequest(np.concatenate([prompt, opening]), tokens, 0, stops=stops)
 
@@ -209,7 +212,7 @@ class LanguagePrior:
         is_whole = reply.finish != "length" or any(stop in reply.text for stop in request.stops)
         return reply.text if is_whole else None
 
-    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
+    def _read_proposals(self, reply: str, prior_input: PriorInput) -> list[str]:
         """Return the commands in a reply to ``_request_proposal``, the best first."""
         if self.settings.reasoning:
             reply = reply.partition(LABEL)[2]
@@ -250,14 +253,14 @@ class LanguagePrior:
     ) -> Decision:
         """Return a stored turn as ``LanguageLearner.learn`` takes it; see ``Decision``.
 
-        The ``prefix`` is the opinion's, or ``prefix(moment)`` where there was none.
+        The ``prefix`` is that of its ``ActionScores``, or ``prefix(moment)`` where there was none.
         """
         candidates = tuple(self.candidates(commands))
         return Decision(prefix, candidates, np.asarray(visits), played, advantage)
 
-    def _mark_thought(self, decision: Decision, moment: PriorInput) -> Decision:
+    def _mark_thought(self, decision: Decision, prior_input: PriorInput) -> Decision:
         """Return a decision of kind ``reason`` with its thought's length and format."""
-        prompt, prefix = self._ask(moment), decision.prefix_ids
+        prompt, prefix = self._ask(prior_input), decision.prefix_ids
         if not np.array_equal(prefix[: len(prompt)], prompt):  # the prior failed in this turn
             return replace(decision, well_formed=False)
         count = len(prefix) - len(prompt)
@@ -270,11 +273,11 @@ class LanguagePrior:
         written = encode_after(self.model, LABEL, [f" {command}" for command in commands])
         return [close_reply(self.model, ids) for ids in written]
 
-    def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
-        """Ask once about each moment; what fails has no scores."""
+    def _attempt(self, prior_inputs: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
+        """Ask once about each state; what fails has no scores."""
         prompts: dict[int, Ids] = {}
-        for number, moment in enumerate(moments):
-            ids = self._catch(self._ask, moment)
+        for number, prior_input in enumerate(prior_inputs):
+            ids = self._catch(self._ask, prior_input)
             if ids is not None:
                 prompts[number] = ids
         replies: Sequence[Completion | None] = [None] * len(prompts)
@@ -283,7 +286,7 @@ class LanguagePrior:
                 GenerateRequest(
                     ids,
                     self._reply_limit,
-                    seed=self._request_seed(moments[number], attempt),
+                    seed=self._request_seed(prior_inputs[number], attempt),
                     stops=_THOUGHT_ENDS if self.settings.reasoning else (),
                     stops_anywhere=True,
                 )
@@ -291,17 +294,17 @@ class LanguagePrior:
             ]
             replies = self._generate_each(requests)
         roots = {
-            number: (ids, self.replies(moments[number]), reply)
+            number: (ids, self.replies(prior_inputs[number]), reply)
             for (number, ids), reply in zip(prompts.items(), replies, strict=True)
             if reply is not None or not self._writes
         }
         if hasattr(self.model, "score_batch"):
             # After a failure each root is scored alone, so that it costs the others nothing.
             self._catch(self._score_together, roots.values(), warns=False)
-        opinions = [ActionScores()] * len(moments)
+        prior_outputs = [ActionScores()] * len(prior_inputs)
         for number, root in roots.items():
-            opinions[number] = self._catch(self._read, *root) or ActionScores()
-        return opinions
+            prior_outputs[number] = self._catch(self._read, *root) or ActionScores()
+        return prior_outputs
 
     def _score_together(self, roots: Iterable[_Root]) -> None:
         """Score all roots that are not remembered in one call of the model, and remember them."""
@@ -329,9 +332,9 @@ class LanguagePrior:
         model: object = self.model
         return model if isinstance(model, ServedModel) else None
 
-    def _request_seed(self, moment: PriorInput, *attempt: int) -> int:
+    def _request_seed(self, prior_input: PriorInput, *attempt: int) -> int:
         """Return a request's seed. Where replies are kept, equal prompts have equal seeds."""
-        seed = 0 if self._served_model and self.settings.kind == "rank" else moment.seed
+        seed = 0 if self._served_model and self.settings.kind == "rank" else prior_input.seed
         return derive_seed(seed, "prior", *attempt) % 2**31
 
     def _generate_each(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion | None]:
@@ -364,13 +367,13 @@ class LanguagePrior:
                 )
             return None
 
-    def _ask(self, moment: PriorInput) -> Ids:
+    def _ask(self, prior_input: PriorInput) -> Ids:
         """Return what the model reads before it writes or is scored."""
         if not self.settings.reasoning:
-            return self.prefix(moment)
+            return self.prefix(prior_input)
         opening = begin_reply(self.model, REASONING)
         room = self.settings.max_new_tokens + len(opening) + len(self._closing)
-        prompt = self._prompt(moment, room + self._longest(moment.commands))
+        prompt = self._prompt(prior_input, room + self._longest(prior_input.commands))
         return np.concatenate([prompt, opening])
 
     def _read(
@@ -426,14 +429,16 @@ class LanguagePrior:
             self._remembered.clear()
             self._version = self.model.version
 
-    def _prompt(self, moment: PriorInput, room: int, **form: Any) -> Ids:
-        shown = self._shown(moment if self.settings.list_commands else replace(moment, commands=()))
+    def _prompt(self, prior_input: PriorInput, room: int, **form: Any) -> Ids:
+        shown = self._shown(
+            prior_input if self.settings.list_commands else replace(prior_input, commands=())
+        )
         if self.settings.is_native:
             shown = show_forms(shown)
         return prompt_ids(self.model, shown, room=room, reasoning=self.settings.reasoning, **form)
 
-    def _shown(self, moment: PriorInput) -> PriorInput:
-        return recent_turns(moment, self.settings.history, self.settings.history_jump)
+    def _shown(self, prior_input: PriorInput) -> PriorInput:
+        return recent_turns(prior_input, self.settings.history, self.settings.history_jump)
 
     def _longest(self, commands: Sequence[str]) -> int:
         return max((len(ids) for ids in self.candidates(commands)), default=0)
@@ -474,26 +479,30 @@ class RankingPrior(LanguagePrior):
     def _proposal_samples(self) -> int:
         return 1
 
-    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
-        prompt = self._list_prompt(moment, top=self.settings.proposals, proposes=True)
+    def _request_proposal(self, prior_input: PriorInput) -> GenerateRequest:
+        prompt = self._list_prompt(prior_input, top=self.settings.proposals, proposes=True)
         return GenerateRequest(prompt, self._reply_limit, 0)
 
     def _whole_text(self, request: GenerateRequest, reply: Completion) -> str:
         """A list that was cut off loses only its last line."""
         return reply.text.rpartition("\n")[0] if reply.finish == "length" else reply.text
 
-    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
+    def _read_proposals(self, reply: str, prior_input: PriorInput) -> list[str]:
         return read_listed_commands(reply)
 
-    def _list_prompt(self, moment: PriorInput, **form: Any) -> Ids:
+    def _list_prompt(self, prior_input: PriorInput, **form: Any) -> Ids:
         opening = begin_reply(self.model, "")
-        prompt = self._prompt(moment, self._reply_limit + len(opening), **form)
+        prompt = self._prompt(prior_input, self._reply_limit + len(opening), **form)
         return np.concatenate([prompt, opening])
 
-    def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
+    def _attempt(self, prior_inputs: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
         """A served model's proposals are its ranking too, so that a state costs one request."""
-        offers = [moment.offer if self._served_model else None for moment in moments]
-        rest = [moment for moment, offer in zip(moments, offers, strict=True) if offer is None]
+        offers = [prior_input.offer if self._served_model else None for prior_input in prior_inputs]
+        rest = [
+            prior_input
+            for prior_input, offer in zip(prior_inputs, offers, strict=True)
+            if offer is None
+        ]
         ranked = iter(super()._attempt(rest, attempt))
         return [next(ranked) if offer is None else _score_votes(offer.votes) for offer in offers]
 
@@ -521,9 +530,11 @@ class TranscriptPrior(LanguagePrior):
         room = self.model.max_context - self._longest(moment.commands)
         return fit_transcript(self.model, self._shown(moment), room)[1]
 
-    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+    def _request_proposal(self, prior_input: PriorInput) -> GenerateRequest:
         tokens = min(self._reply_limit, _COMMAND_TOKENS)
-        _, ids = fit_transcript(self.model, self._shown(moment), self.model.max_context - tokens)
+        _, ids = fit_transcript(
+            self.model, self._shown(prior_input), self.model.max_context - tokens
+        )
         return GenerateRequest(ids, tokens, 0, stops=("\n",))
 
     def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
@@ -545,27 +556,27 @@ class OwnPromptPrior(LanguagePrior):
         """Return each command as the template has the model write it."""
         return self.writer.replies(moment)
 
-    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+    def _request_proposal(self, prior_input: PriorInput) -> GenerateRequest:
         tokens = min(self._reply_limit, self.model.max_context // 4)
-        return GenerateRequest(self.writer.prompt_ids(moment, tokens), tokens, 0)
+        return GenerateRequest(self.writer.prompt_ids(prior_input, tokens), tokens, 0)
 
-    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
-        return [self.writer.read(reply, moment)]
+    def _read_proposals(self, reply: str, prior_input: PriorInput) -> list[str]:
+        return [self.writer.read(reply, prior_input)]
 
     def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
         return list(map(self.writer.encode, commands))
 
-    def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
+    def _attempt(self, prior_inputs: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
         """Where all commands were sampled, their frequencies are the prior, as in Sampled MuZero.
 
         The model may reach a command by a thought, without which its likelihood says little.
         """
-        opinions = super()._attempt(moments, attempt)
-        for number, moment in enumerate(moments):
-            if (offer := moment.offer) and not offer.listed and all(offer.votes):
+        prior_outputs = super()._attempt(prior_inputs, attempt)
+        for number, prior_input in enumerate(prior_inputs):
+            if (offer := prior_input.offer) and not offer.listed and all(offer.votes):
                 scores = _score_votes(offer.votes).scores
-                opinions[number] = replace(opinions[number], scores=scores)
-        return opinions
+                prior_outputs[number] = replace(prior_outputs[number], scores=scores)
+        return prior_outputs
 
 
 def _score_votes(votes: Sequence[float]) -> ActionScores:

@@ -51,44 +51,44 @@ class OwnPrompt:
         """Return the text of the reply that plays each command."""
         return _write_replies(self.template, moment.game.reply_tag, moment.commands)
 
-    def read(self, reply: str, moment: PriorInput) -> str:
+    def read(self, reply: str, prior_input: PriorInput) -> str:
         """Return the command that a reply plays; empty if it has none."""
-        tag = moment.game.reply_tag
-        spelled = spell_command(self.template, reply, tag, moment.commands)
+        tag = prior_input.game.reply_tag
+        spelled = spell_command(self.template, reply, tag, prior_input.commands)
         return parse_reply(spelled, tag).command or ""
 
     def encode(self, reply: str) -> Ids:
         """Return the ids of a whole reply."""
         return close_reply(self._model, begin_reply(self._model, reply))
 
-    def prompt_ids(self, moment: PriorInput, reply_tokens: int) -> Ids:
+    def prompt_ids(self, prior_input: PriorInput, reply_tokens: int) -> Ids:
         """Return the prompt of a turn, with room for a reply of ``reply_tokens``.
 
         Raises:
             ModelError: no prompt fits into the model's context.
         """
-        observations = (*(seen for seen, _, _ in moment.history), moment.observation)
-        lists = (*(moment.past_lists or [()] * len(moment.history)), moment.commands)
-        played = tuple(command for _, command, _ in moment.history)
+        observations = (*(seen for seen, _, _ in prior_input.history), prior_input.observation)
+        lists = (*(prior_input.past_lists or [()] * len(prior_input.history)), prior_input.commands)
+        played = tuple(command for _, command, _ in prior_input.history)
 
         def key(turn: int) -> object:
             shown = observations[: turn + 1], lists[: turn + 1], played[:turn]
-            return moment.game, moment.instruction, shown
+            return prior_input.game, prior_input.instruction, shown
 
         last = len(played)
         conversation = self._conversations.pop(key(last - 1), None)
         first = 0 if conversation is None else last
         conversation = conversation or self._new_conversation()
         # A conversation reads nothing of an environment but its family and its reply tag.
-        episode = Episode("", "", 0, env=cast(TextEnv, moment.game))
+        episode = Episode("", "", 0, env=cast(TextEnv, prior_input.game))
         for turn in range(first, last + 1):
             if turn:
-                tag = moment.game.reply_tag
+                tag = prior_input.game.reply_tag
                 reply = write_command(self.template, played[turn - 1], tag, lists[turn - 1])
                 sampled = self.encode(reply)
                 log_probs = np.zeros(len(sampled), np.float32)
                 conversation.add_reply(Completion(sampled, log_probs, reply, "stop", 0))
-            info = {"instruction": moment.instruction, "admissible_commands": lists[turn]}
+            info = {"instruction": prior_input.instruction, "admissible_commands": lists[turn]}
             asked = Turn(episode, turn, observations[turn], info, 0.0, 0)
             ids = conversation.prompt_ids(asked, reply_tokens if turn == last else 0)
         self._conversations[key(last)] = conversation

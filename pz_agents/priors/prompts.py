@@ -64,12 +64,12 @@ _PROPOSE = (
 _BEYOND_LIST = " You may go beyond the valid actions. Replace a <blank> with your own words."
 
 
-def drop_reply_format(moment: PriorInput) -> str:
+def drop_reply_format(prior_input: PriorInput) -> str:
     """Return the game's instruction without the clauses that ask for its own reply tags.
 
     What may be part of the goal stays: losing that is worse than naming two formats.
     """
-    tag = re.compile(f"<({re.escape(moment.game.reply_tag)}|action|answer|think)>")
+    tag = re.compile(f"<({re.escape(prior_input.game.reply_tag)}|action|answer|think)>")
 
     def trim(sentence: str) -> str:
         if not (found := tag.search(sentence)):
@@ -78,47 +78,51 @@ def drop_reply_format(moment: PriorInput) -> str:
             return before[0].rstrip(",;") + "."
         return "" if _ABOUT_FORMAT.match(sentence) else sentence
 
-    return "".join(map(trim, _SENTENCE_END.split(moment.instruction))).strip()
+    return "".join(map(trim, _SENTENCE_END.split(prior_input.instruction))).strip()
 
 
-def show_forms(moment: PriorInput) -> PriorInput:
-    """Return ``moment`` with the forms of commands in place of examples and of a huge list."""
-    instruction = replace_examples(moment.instruction)
-    return replace(moment, instruction=instruction, commands=summarize_commands(moment.commands))
+def show_forms(prior_input: PriorInput) -> PriorInput:
+    """Return ``prior_input`` with the forms of commands in place of examples and of a huge list."""
+    instruction = replace_examples(prior_input.instruction)
+    return replace(
+        prior_input, instruction=instruction, commands=summarize_commands(prior_input.commands)
+    )
 
 
-def recent_turns(moment: PriorInput, most: int, jump: int) -> PriorInput:
-    """Return ``moment`` with at most ``most`` past turns, of which the first moves in jumps.
+def recent_turns(prior_input: PriorInput, most: int, jump: int) -> PriorInput:
+    """Return ``prior_input`` with at most ``most`` past turns, of which the first moves in jumps.
 
     The first turn that is shown has an index in its episode that ``jump`` divides. Until the next
     jump a prompt begins like the one before it, so a model need not read that part again.
     """
-    played = max(moment.turn, len(moment.history))
+    played = max(prior_input.turn, len(prior_input.history))
     first = math.ceil(max(played - most, 0) / jump) * jump
-    count = min(max(played - first, 0), len(moment.history))
-    return replace(moment, history=moment.history[len(moment.history) - count :])
+    count = min(max(played - first, 0), len(prior_input.history))
+    return replace(prior_input, history=prior_input.history[len(prior_input.history) - count :])
 
 
-def write_transcript(moment: PriorInput) -> str:
+def write_transcript(prior_input: PriorInput) -> str:
     """Return the past commands, each with the game's answer, and the mark before the next one.
 
     The taught priors learned from exactly this form. A change here needs new ones.
     """
     lines = []
-    for index, (observation, command, _) in enumerate(moment.history):
+    for index, (observation, command, _) in enumerate(prior_input.history):
         if index:
             lines.append(_abridge(observation, _PAST_CHARS))
         lines.append(f"> {command}")
-    return "\n".join([*lines, _abridge(moment.observation, _PRESENT_CHARS), ">"])
+    return "\n".join([*lines, _abridge(prior_input.observation, _PRESENT_CHARS), ">"])
 
 
-def fit_transcript(model: LanguageModel, moment: PriorInput, most_tokens: int) -> tuple[str, Ids]:
+def fit_transcript(
+    model: LanguageModel, prior_input: PriorInput, most_tokens: int
+) -> tuple[str, Ids]:
     """Return the text and the ids of the longest transcript of at most ``most_tokens``.
 
     Raises:
         ModelError: not even a transcript without an observation fits.
     """
-    for part in shorten(moment, None):
+    for part in shorten(prior_input, None):
         text = write_transcript(part)
         if len(ids := model.encode(text)) <= most_tokens:
             return text, ids
@@ -147,7 +151,7 @@ def _abridge(observation: str, chars: int) -> str:
 
 
 def messages_of(
-    moment: PriorInput,
+    prior_input: PriorInput,
     *,
     compact: bool = False,
     reasoning: bool = False,
@@ -157,41 +161,41 @@ def messages_of(
     """Return the messages that ask for the next command.
 
     Args:
-        moment: where the game is; all of its history is shown.
+        prior_input: where the game is; all of its history is shown.
         compact: for models that take no more than the last commands and the observation.
         reasoning: the reply begins with thoughts.
         top: the reply is a ranked list of so many commands; 0: it is one command.
         proposes: the reply need not keep to the listed commands.
     """
-    observation = moment.observation.strip()
+    observation = prior_input.observation.strip()
     if compact:
-        past = [f"> {command}" for _, command, _ in moment.history[-_COMPACT_HISTORY:]]
+        past = [f"> {command}" for _, command, _ in prior_input.history[-_COMPACT_HISTORY:]]
         return [{"role": "user", "content": "\n".join([*past, observation])}]
-    is_free = proposes or not moment.commands
+    is_free = proposes or not prior_input.commands
     action = "your next command" if is_free else "one of the valid actions, word for word"
     listing = _PROPOSE if proposes else _RANK
     answer = (listing if top else _THINK if reasoning else _ANSWER).format(top=top, action=action)
-    answer += _BEYOND_LIST if proposes and moment.commands else ""
-    system = f"{drop_reply_format(moment) or _RULES}\n\n{answer}"
+    answer += _BEYOND_LIST if proposes and prior_input.commands else ""
+    system = f"{drop_reply_format(prior_input) or _RULES}\n\n{answer}"
     parts = []
-    if moment.history:
+    if prior_input.history:
         turns = [
             f"Observation: {seen.strip()}\nAction: {command}\nReward: {reward:g}"
-            for seen, command, reward in moment.history
+            for seen, command, reward in prior_input.history
         ]
         parts.append("=== GAME HISTORY ===\n" + "\n\n".join(turns))
     parts.append(f"=== CURRENT OBSERVATION ===\n{observation}")
-    if moment.commands:
-        parts.append("[Valid Actions] " + "; ".join(moment.commands))
-    if proposes and moment.offer and moment.offer.idle:
-        parts.append("[Tried here, without effect] " + "; ".join(moment.offer.idle))
+    if prior_input.commands:
+        parts.append("[Valid Actions] " + "; ".join(prior_input.commands))
+    if proposes and prior_input.offer and prior_input.offer.idle:
+        parts.append("[Tried here, without effect] " + "; ".join(prior_input.offer.idle))
     return [
         {"role": "system", "content": system},
         {"role": "user", "content": "\n\n".join(parts)},
     ]
 
 
-def prompt_ids(model: LanguageModel, moment: PriorInput, *, room: int, **form: Any) -> Ids:
+def prompt_ids(model: LanguageModel, prior_input: PriorInput, *, room: int, **form: Any) -> Ids:
     """Return the ids of the longest prompt that leaves ``room`` tokens for what comes after it.
 
     ``form`` is for ``messages_of``; the model's template decides whether it is ``compact``.
@@ -200,7 +204,7 @@ def prompt_ids(model: LanguageModel, moment: PriorInput, *, room: int, **form: A
         ModelError: not even a prompt without an observation fits.
     """
     compact = model.template == "compact"
-    for part in shorten(moment, _COMPACT_CHARS if compact else None):
+    for part in shorten(prior_input, _COMPACT_CHARS if compact else None):
         ids = model.render(messages_of(part, compact=compact, **form))
         if len(ids) <= model.max_context - room:
             return ids
@@ -210,21 +214,21 @@ def prompt_ids(model: LanguageModel, moment: PriorInput, *, room: int, **form: A
     )
 
 
-def shorten(moment: PriorInput, chars: int | None) -> Iterator[PriorInput]:
-    """Yield ``moment`` with less and less to show, until a prompt fits.
+def shorten(prior_input: PriorInput, chars: int | None) -> Iterator[PriorInput]:
+    """Yield ``prior_input`` with less and less to show, until a prompt fits.
 
     Past turns are left out first, the oldest before the newest, then the end of the observation and
     of the list of commands, each of which has at most ``chars`` characters (None: all).
     """
-    observation, turns = moment.observation.strip(), len(moment.history)
-    ends = list(itertools.accumulate(len(command) + 2 for command in moment.commands))
+    observation, turns = prior_input.observation.strip(), len(prior_input.history)
+    ends = list(itertools.accumulate(len(command) + 2 for command in prior_input.commands))
     while True:
         count = sum(end <= (math.inf if chars is None else chars) for end in ends)
         yield replace(
-            moment,
+            prior_input,
             observation=observation[:chars],
-            commands=moment.commands[:count],
-            history=moment.history[len(moment.history) - turns :],
+            commands=prior_input.commands[:count],
+            history=prior_input.history[len(prior_input.history) - turns :],
         )
         if turns:
             turns //= 2

@@ -328,7 +328,7 @@ class Proposer:
         for _ in range(self._prior.settings.tries):
             if not due:
                 return
-            answers = self._prior.propose([self._moment(*pair) for pair in due])
+            answers = self._prior.propose([self._build_prior_input(*pair) for pair in due])
             pairs = zip(due, answers, strict=True)
             due = [pair for pair, answer in pairs if not self._add(*pair, answer)]
         for _, episode in due:
@@ -336,7 +336,7 @@ class Proposer:
             if not offer.commands:
                 episode.memory.states[offer.key] = offer._replace(commands=(_FALLBACK,), votes=(0,))
 
-    def _moment(self, arrival: Arrival, episode: _Episode) -> PriorInput:
+    def _build_prior_input(self, arrival: Arrival, episode: _Episode) -> PriorInput:
         offer, env = episode.memory.states[episode.key], arrival.env
         first = max(len(episode.history) - self._prior.settings.history, 0)
         return PriorInput(

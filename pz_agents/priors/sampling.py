@@ -35,39 +35,44 @@ class SamplingPrior:
 
     def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
         """Return each state's scores; those of a state without commands have ``samples``."""
-        listed = [moment for moment in moments if moment.commands]
-        unlisted = [moment for moment in moments if not moment.commands]
+        listed = [prior_input for prior_input in moments if prior_input.commands]
+        unlisted = [prior_input for prior_input in moments if not prior_input.commands]
         scored = iter(self._prior.score_actions(listed) if listed else ())
         sampled = iter(self._sample(unlisted) if unlisted else ())
-        return [next(scored if moment.commands else sampled) for moment in moments]
+        return [next(scored if prior_input.commands else sampled) for prior_input in moments]
 
-    def _sample(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
+    def _sample(self, prior_inputs: Sequence[PriorInput]) -> list[ActionScores]:
         prior = self._prior
         if prior.settings.ranks or type(prior).propose is not LanguagePrior.propose:
-            return list(map(_score_proposals, prior.propose(moments)))
-        groups = list(map(self._make_requests, moments))
+            return list(map(_score_proposals, prior.propose(prior_inputs)))
+        groups = list(map(self._make_requests, prior_inputs))
         replies = iter(prior._generate_each([request for group in groups for request in group]))
         return [
-            self._count_votes(moment, group, list(islice(replies, len(group))))
-            for moment, group in zip(moments, groups, strict=True)
+            self._count_votes(prior_input, group, list(islice(replies, len(group))))
+            for prior_input, group in zip(prior_inputs, groups, strict=True)
         ]
 
-    def _make_requests(self, moment: PriorInput) -> list[GenerateRequest]:
+    def _make_requests(self, prior_input: PriorInput) -> list[GenerateRequest]:
         """Return the greedy request and the sampling ones; none if no prompt fits."""
         prior = self._prior
-        request = prior._catch(prior._request_proposal, moment)
+        request = prior._catch(prior._request_proposal, prior_input)
         if request is None:
             return []
-        seeds = [prior._request_seed(moment, number) for number in range(prior.settings.proposals)]
+        seeds = [
+            prior._request_seed(prior_input, number) for number in range(prior.settings.proposals)
+        ]
         return [replace(request, temperature=0.0), *(replace(request, seed=seed) for seed in seeds)]
 
     def _count_votes(
-        self, moment: PriorInput, requests: list[GenerateRequest], replies: list[Completion | None]
+        self,
+        prior_input: PriorInput,
+        requests: list[GenerateRequest],
+        replies: list[Completion | None],
     ) -> ActionScores:
         answers: dict[Completion, str] = {}
         for request, reply in zip(requests, replies, strict=True):
             if reply and (text := self._prior._whole_text(request, reply)):
-                written = self._prior._read_proposals(text, moment)
+                written = self._prior._read_proposals(text, prior_input)
                 if written and written[0].strip():
                     answers[reply] = " ".join(written[0].split())
         cut = sum(reply.finish == "length" for reply in replies if reply) / max(len(replies), 1)

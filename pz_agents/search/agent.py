@@ -3,7 +3,7 @@
 It searches the episode's own environment, from a snapshot that is restored before it answers.
 What was found below the command that it played is kept until the episode ends, if the game is where
 that was found, to the byte; so a plan, once found, is followed unless a better one turns up. Random
-streams are named by the turn's seed: an answer depends on its own episode's turns only.
+generators are named by the turn's seed: an answer depends on its own episode's turns only.
 
 ``SimulatorModel`` is what it searches over: snapshots of a live environment in place of
 predictions. No step is ever taken twice. A state that reads like one on a path as short (the same
@@ -24,7 +24,7 @@ from pz_agents.sdk.calling import CallableAgent
 from pz_agents.search.mcts import (
     Expansion,
     Leaves,
-    Planner,
+    Mcts,
     PriorSettings,
     Roots,
     SearchSettings,
@@ -143,8 +143,8 @@ class MctsAgent(CallableAgent):
         # What is remembered was found by as many simulations a turn, and each descent adds a state.
         descents = min(self._settings.simulations * (turn.index + 1), _MOST_DESCENTS)
         settings = self._settings.model_copy(update={"simulations": descents})
-        planner = Planner(settings, self._seconds)
-        result = planner.search(Roots(prior, roots.counts, roots.values), model)
+        mcts = Mcts(settings, self._seconds)
+        result = mcts.search(Roots(prior, roots.counts, roots.values), model)
         ranks = zip(root.gains(self._discount), result.visits, result.q, prior, strict=True)
         chosen = max(enumerate(ranks), key=operator.itemgetter(1))[0]
         notes: dict[str, Any] = {

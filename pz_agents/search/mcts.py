@@ -1,6 +1,6 @@
 """The search: many roots at once, over any model that can be stepped in batches.
 
-The planner owns the tree and knows no environment: a model is asked, once a wave, about one new
+``Mcts`` owns the tree and knows no environment: a model is asked, once a wave, about one new
 leaf a root, each named by integer handles under which it may keep what it likes. A root's prior is
 used as it is given. Nothing here is random but ties by LightZero's rule and Gumbel noise, and both
 come from generators that the caller gives.
@@ -156,7 +156,7 @@ class SearchResult:
         return slice(int(self.offsets[root]), int(self.offsets[root + 1]))
 
 
-class Planner:
+class Mcts:
     """Searches; keeps its memory between searches, so use one a thread.
 
     Args:
@@ -277,20 +277,20 @@ class Planner:
             self._grow(n_edges)
         if self._rule == kernels.PUCT:
             return None
-        streams = generators or ()
-        if len(streams) != n_trees and (generators or self._rule == kernels.LIGHTZERO):
+        rngs = generators or ()
+        if len(rngs) != n_trees and (generators or self._rule == kernels.LIGHTZERO):
             raise ConfigError(
                 f"the rule {self.settings.rule} draws from one generator a root: {n_trees} "
-                f"needed, {len(streams)} given; pass search(..., generators=...)"
+                f"needed, {len(rngs)} given; pass search(..., generators=...)"
             )
         if self._rule == kernels.LIGHTZERO:
-            for number, stream in enumerate(streams):
-                self._trees[number]["random"] = stream.integers(2**63)
+            for number, rng in enumerate(rngs):
+                self._trees[number]["random"] = rng.integers(2**63)
             return None
         perturbed = np.log(np.maximum(roots.prior, 1e-300))
-        if streams:
-            pairs = zip(roots.counts.tolist(), streams, strict=True)
-            noise = np.concatenate([stream.gumbel(size=count) for count, stream in pairs])
+        if rngs:
+            pairs = zip(roots.counts.tolist(), rngs, strict=True)
+            noise = np.concatenate([rng.gumbel(size=count) for count, rng in pairs])
             perturbed += self.settings.gumbel_scale * noise
         return perturbed
 

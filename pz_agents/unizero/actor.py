@@ -20,7 +20,7 @@ from pz_agents.acting.choice_notes import WARM_START_NOTE, describe_parts
 from pz_agents.acting.loop_trial import LoopTrial
 from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.search.mcts import (
-    Planner,
+    Mcts,
     Roots,
     SearchResult,
     root_statistics,
@@ -68,12 +68,12 @@ class Actor(SearchActor):
         self._root_policy = make_root_policy(settings)
         self._loop_trial = loop_trial
         self._penalizes = [loop_trial is None or loop_trial.penalizes] * slots
-        self._planner = Planner(settings.search)
+        self._mcts = Mcts(settings.search)
         self.imagination = Imagination(
             model,
             texts,
             slots=slots,
-            nodes_per_tree=self._planner.nodes_per_tree,
+            nodes_per_tree=self._mcts.nodes_per_tree,
             branching=settings.branching,
             discount=settings.learner.discount,
         )
@@ -84,10 +84,10 @@ class Actor(SearchActor):
         """The commands that its searches know."""
         return self.imagination.commands
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Draw whether a training episode has the loop penalty."""
         if self._loop_trial:
-            self._penalizes[position.slot] = self._loop_trial.draw(stream)
+            self._penalizes[position.slot] = self._loop_trial.draw(rng)
 
     def watch(self, positions: Sequence[Position]) -> None:
         """Add positions to the world model's context of their episodes; ``choose`` does so too."""
@@ -100,32 +100,32 @@ class Actor(SearchActor):
         )
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
-        """Search from all positions at once; each has a slot and a random stream of its own."""
+        """Search from all positions at once; each has a slot and a generator of its own."""
         if self._alone:
-            return super().choose(positions, streams)
-        return self.search(positions, streams)
+            return super().choose(positions, rngs)
+        return self.search(positions, rngs)
 
     def search(
         self,
         positions: Sequence[Position],
-        streams: Sequence[np.random.Generator],
+        rngs: Sequence[np.random.Generator],
         counts: Sequence[GraphCounts] = (),
     ) -> list[Choice]:
         """Search from all positions at once, with Go-Explore's ``counts`` for each, if any."""
         if not positions:
             return []
-        answers = self.ask_prior(positions, streams)
+        answers = self.ask_prior(positions, rngs)
         positions = list(map(self._add_answer, positions, answers))
         counts = counts or [GraphCounts()] * len(positions)
-        return self._search_roots(positions, answers, streams, counts)
+        return self._search_roots(positions, answers, rngs, counts)
 
     def _search_roots(
         self,
         positions: Sequence[Position],
         answers: Sequence[ActionScores],
-        streams: Sequence[np.random.Generator],
+        rngs: Sequence[np.random.Generator],
         counts: Sequence[GraphCounts],
     ) -> list[Choice]:
         self.watch(positions)
@@ -134,20 +134,20 @@ class Actor(SearchActor):
         )
         inputs = list(map(self._root_input, positions, answers, policies, predicted.values, counts))
         inputs = list(map(self._apply_loop_trial, positions, inputs))
-        roots = list(map(self._root_policy.start, inputs, streams))
+        roots = list(map(self._root_policy.start, inputs, rngs))
         self.imagination.add_bonuses([root.bonus for root in roots])
         is_noiseless = self._settings.search.rule == "gumbel" and not self._explore
-        result = self._planner.search(
+        result = self._mcts.search(
             Roots.join([root.prior for root in roots], predicted.values),
             self.imagination,
-            None if is_noiseless else streams,
+            None if is_noiseless else rngs,
         )
         choices = []
-        for tree, (position, rng) in enumerate(zip(positions, streams, strict=True)):
+        for tree, (position, rng) in enumerate(zip(positions, rngs, strict=True)):
             search, value = _read_tree(result, tree), float(result.values[tree])
             choice = self._select(position, answers[tree], inputs[tree], search, value, rng)
             if not self._explore:
-                line = self._planner.best_line(tree, position.commands.index(choice.command))
+                line = self._mcts.best_line(tree, position.commands.index(choice.command))
                 notes = {
                     "best_line": self.imagination.name_commands(line),
                     "imagined_steps": result.simulations,
@@ -171,16 +171,16 @@ class Actor(SearchActor):
         value: float,
         counts: GraphCounts,
     ) -> RootInput:
-        moment, past = position.moment, self._past[position.slot]
+        prior_input, past = position.prior_input, self._past[position.slot]
         in_vain = Counter(
-            command for seen, command, gain in past if seen == moment.observation and gain <= 0
+            command for seen, command, gain in past if seen == prior_input.observation and gain <= 0
         )
-        repeats = np.array([float(in_vain[command]) for command in moment.commands])
+        repeats = np.array([float(in_vain[command]) for command in prior_input.commands])
         return RootInput(
             policy=policy,
             value=value,
             scores=answer.scores,
-            idle=moment.idle,
+            idle=prior_input.idle,
             explore=self._explore,
             novelty=counts.novelty,
             loops=counts.loops,
@@ -208,9 +208,9 @@ class Actor(SearchActor):
         notes: dict[str, Any] = {"values": _q_values(position, visits, q)}
         if not self._explore:
             tried = [selection.played, *np.flatnonzero(visits).tolist()]
-            notes |= describe_parts(position.moment, answer, selection.stages, tried)
+            notes |= describe_parts(position.prior_input, answer, selection.stages, tried)
             if selection.reason and answer.scores is not None:
-                favourite = position.moment.commands[int(np.argmax(answer.scores))]
+                favourite = position.prior_input.commands[int(np.argmax(answer.scores))]
                 notes |= {"overruled": favourite, "overruled_by": selection.reason}
             if self._settings.warm_start and "llm_prior" in notes:
                 notes[WARM_START_NOTE] = notes.pop("llm_prior")
@@ -271,5 +271,5 @@ def _record_search(answer: ActionScores, root: RootInput, search: SearchOutput) 
 
 def _q_values(position: Position, visits: Floats, q: Floats) -> dict[str, float]:
     """Return the Q-value of each command that the search visited."""
-    commands = position.moment.commands
+    commands = position.prior_input.commands
     return {commands[place]: round(float(q[place]), 4) for place in np.flatnonzero(visits).tolist()}

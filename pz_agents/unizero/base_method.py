@@ -35,7 +35,7 @@ class SearchActor(PriorActor):
     def search(
         self,
         positions: Sequence[Position],
-        streams: Sequence[np.random.Generator],
+        rngs: Sequence[np.random.Generator],
         counts: Sequence[GraphCounts] = (),
     ) -> list[Choice]:
         """Search from all positions at once, with Go-Explore's ``counts`` for each, if any."""

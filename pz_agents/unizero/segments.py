@@ -10,12 +10,12 @@ from pz_agents.worldmodel.replay import Segment
 
 def make_segment(episode: Played) -> Segment:
     """Return a whole episode with its texts by number, and what its searches said."""
-    positions, choices, first = episode.positions, episode.choices, episode.positions[0].moment
+    positions, choices, first = episode.positions, episode.choices, episode.positions[0].prior_input
     thoughts = tuple(choice.thoughts for choice in choices)
     prefixes = thoughts if any(ids is not None for ids in thoughts) else None
-    seen = tuple(sys.intern(str(position.moment.observation)) for position in positions[:-1])
+    seen = tuple(sys.intern(str(position.prior_input.observation)) for position in positions[:-1])
     log_priors = tuple(choice.log_prior for choice in choices if choice.log_prior is not None)
-    lists = [position.moment.commands for position in positions]
+    lists = [position.prior_input.commands for position in positions]
     return Segment(
         observations=tuple(position.state for position in positions),
         actions=tuple(choice.command for choice in choices),

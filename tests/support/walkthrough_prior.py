@@ -171,8 +171,8 @@ def ranks(prior: LanguagePrior, lessons: Sequence[Lesson]) -> dict[str, float]:
     """
     found: list[tuple[float, float, float, float, float]] = []
     for lesson in lessons:
-        count = len(lesson.moment.commands)
-        (opinion,) = prior.score_actions([lesson.moment])
+        count = len(lesson.prior_input.commands)
+        (opinion,) = prior.score_actions([lesson.prior_input])
         if count < 2 or opinion.scores is None:
             continue
         scores = opinion.scores
@@ -195,7 +195,10 @@ def _begin(folder: Path, lessons: Sequence[Lesson], recipe: WarmupRecipe) -> Non
     texts = [
         text
         for lesson in lessons
-        for text in (lesson.moment.observation, "\n".join(f" {c}" for c in lesson.moment.commands))
+        for text in (
+            lesson.prior_input.observation,
+            "\n".join(f" {c}" for c in lesson.prior_input.commands),
+        )
     ]
     learned = Tokenizer(models.BPE())
     learned.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
@@ -254,9 +257,9 @@ def teach(
     prior = LanguagePrior(model, LanguageSettings())
     decisions = [
         prior.decision(
-            prior.prefix(lesson.moment),
-            lesson.moment.commands,
-            np.eye(len(lesson.moment.commands))[lesson.played],
+            prior.prefix(lesson.prior_input),
+            lesson.prior_input.commands,
+            np.eye(len(lesson.prior_input.commands))[lesson.played],
             lesson.played,
             0.0,
         )

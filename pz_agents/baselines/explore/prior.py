@@ -47,18 +47,18 @@ class Adviser:
 
     def advise(self, observation: str, commands: Sequence[str]) -> list[float]:
         """Return each command's probability; all alike where the model fails (it is logged)."""
-        (opinion,) = self._prior.score_actions([PriorInput(observation, "", tuple(commands))])
-        scores = np.zeros(len(commands)) if opinion.scores is None else opinion.scores
+        (prior_output,) = self._prior.score_actions([PriorInput(observation, "", tuple(commands))])
+        scores = np.zeros(len(commands)) if prior_output.scores is None else prior_output.scores
         return [float(share) for share in softmax(scores)]
 
     def teach(self, observation: str, commands: Sequence[str], found: str) -> None:
         """Learn that of these commands ``found`` led to something new."""
-        (opinion,) = self._prior.score_actions([PriorInput(observation, "", tuple(commands))])
-        if opinion.scores is not None:
+        (prior_output,) = self._prior.score_actions([PriorInput(observation, "", tuple(commands))])
+        if prior_output.scores is not None:
             played = commands.index(found)
             target = np.eye(len(commands))[played]
             self._finds.append(
-                self._prior.decision(opinion.prefix_ids, commands, target, played, 0.0)
+                self._prior.decision(prior_output.prefix_ids, commands, target, played, 0.0)
             )
         if len(self._finds) == _BATCH:
             self._learner.learn(self._finds)

@@ -72,50 +72,52 @@ class TaskActor(PriorActor):
         self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
     ) -> Position:
         """Return where a slot is; equal texts with other relations have other numbers."""
-        moment, texts = self._moment(slot, observation, info, before), self.texts
+        prior_input, texts = self._build_prior_input(slot, observation, info, before), self.texts
         if before is None:
             self._episodes[slot] = _Episode()
-        episode, commands = self._episodes[slot], moment.commands
+        episode, commands = self._episodes[slot], prior_input.commands
         if before is not None:
             episode.past.append(episode.options[before])
             episode.actions.append(before)
-        described = describe_commands(moment.instruction, observation, commands, episode.past)
+        described = describe_commands(prior_input.instruction, observation, commands, episode.past)
         episode.options = {
             texts.intern(command, texts.hash(features)): PastTurn(command, features, commands)
             for command, features in zip(commands, described, strict=True)
         }
         features = describe_state(observation, described, episode.past)
-        state = texts.intern(write_state(moment).with_hashes, texts.hash(features))
+        state = texts.intern(write_state(prior_input).with_hashes, texts.hash(features))
         episode.states.append(state)
-        return Position(slot, state, tuple(episode.options), before, moment, score=info["score"])
+        return Position(
+            slot, state, tuple(episode.options), before, prior_input, score=info["score"]
+        )
 
     def ask_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[ActionScores]:
         """Return the prior's scores, plus those of the hand rule if it is set."""
-        opinions = super().ask_prior(positions, streams)
+        prior_outputs = super().ask_prior(positions, rngs)
         if not self._has_hand_rule:
-            return opinions
-        return list(map(self._add_hand_rule, positions, opinions))
+            return prior_outputs
+        return list(map(self._add_hand_rule, positions, prior_outputs))
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return a command for each position: sampled while exploring, else the likeliest."""
         if self._alone or not positions:
-            return super().choose(positions, streams)
-        opinions = self.ask_prior(positions, streams)
-        roots = self._roots(positions, opinions)
+            return super().choose(positions, rngs)
+        prior_outputs = self.ask_prior(positions, rngs)
+        roots = self._roots(positions, prior_outputs)
         searched = self._lookahead.search(roots)
-        return list(map(self._choose, positions, opinions, roots, searched, streams))
+        return list(map(self._choose, positions, prior_outputs, roots, searched, rngs))
 
     def _choose(
         self,
         position: Position,
-        opinion: ActionScores,
+        prior_output: ActionScores,
         root: Node,
         searched: Searched,
-        stream: np.random.Generator,
+        rng: np.random.Generator,
     ) -> Choice:
         base, policy, q, nodes = searched
         if not np.isfinite(policy).all():
@@ -125,7 +127,7 @@ class TaskActor(PriorActor):
             shares = visit_policy(policy / policy.max(), self._settings.temperature)
             if random := float(self._model.random_share):
                 shares = (1 - random) * shares + random / len(shares)
-            place = int(stream.choice(len(shares), p=shares))
+            place = int(rng.choice(len(shares), p=shares))
         statistics = {
             "agreement": float(base.argmax() == policy.argmax()),
             "policy_entropy": entropy(policy),
@@ -135,27 +137,29 @@ class TaskActor(PriorActor):
             command=position.commands[place],
             policy=policy,
             value=float(q[place]),
-            statistics=statistics | prior_metrics(opinion, policy),
-            thoughts=self._thoughts(opinion),
+            statistics=statistics | prior_metrics(prior_output, policy),
+            thoughts=self._thoughts(prior_output),
             log_prior=root.log_prior,
-            notes={} if self._explore else self._describe(position, opinion, searched),
+            notes={} if self._explore else self._describe(position, prior_output, searched),
         )
 
     def _describe(
-        self, position: Position, opinion: ActionScores, searched: Searched
+        self, position: Position, prior_output: ActionScores, searched: Searched
     ) -> dict[str, Any]:
         """Return what a replay shows. Scores with the hand rule are not the language model's."""
         parts = {"policy": searched.base, "search_policy": searched.policy}
-        if opinion.scores is not None and not self._has_hand_rule:
-            parts["llm_prior"] = softmax(opinion.scores, self._settings.root.temperature)
-        return describe_parts(position.moment, opinion, parts, ())
+        if prior_output.scores is not None and not self._has_hand_rule:
+            parts["llm_prior"] = softmax(prior_output.scores, self._settings.root.temperature)
+        return describe_parts(position.prior_input, prior_output, parts, ())
 
     @property
     def _has_hand_rule(self) -> bool:
         return bool(self._tasks.goal_bonus or self._tasks.repeat_penalty)
 
     @torch.inference_mode()
-    def _roots(self, positions: Sequence[Position], opinions: Sequence[ActionScores]) -> list[Node]:
+    def _roots(
+        self, positions: Sequence[Position], prior_outputs: Sequence[ActionScores]
+    ) -> list[Node]:
         model, texts, context = self._model, self.texts, self._lookahead.context
         episodes = [self._episodes[position.slot] for position in positions]
         states = [episode.states[-context - 1 :] for episode in episodes]
@@ -167,15 +171,15 @@ class TaskActor(PriorActor):
                 Node,
                 torch.split(latents, list(map(len, states))),
                 torch.split(tokens, list(map(len, actions))),
-                map(self._log_prior, positions, opinions),
+                map(self._log_prior, positions, prior_outputs),
                 map(self._number_shapes, positions),
                 (partial(self._read_commands, position) for position in positions),
             )
         )
 
-    def _log_prior(self, position: Position, opinion: ActionScores) -> Floats:
+    def _log_prior(self, position: Position, prior_output: ActionScores) -> Floats:
         uniform = np.full(len(position.commands), 1 / len(position.commands))
-        prior = mix_prior(uniform, opinion.scores, self._settings.root)
+        prior = mix_prior(uniform, prior_output.scores, self._settings.root)
         return np.log(np.maximum(prior, _MIN_PROBABILITY))
 
     def _number_shapes(self, position: Position) -> NDArray[np.int64]:
@@ -188,18 +192,24 @@ class TaskActor(PriorActor):
         """Return the buckets of a position's commands, as if those of ``path`` had been played."""
         if not path:
             return list(map(self.texts.buckets, position.commands))
-        episode, moment = self._episodes[position.slot], position.moment
+        episode, prior_input = self._episodes[position.slot], position.prior_input
         past = [*episode.past, *(episode.options[position.commands[index]] for index in path)]
-        described = describe_commands(moment.instruction, moment.observation, moment.commands, past)
+        described = describe_commands(
+            prior_input.instruction, prior_input.observation, prior_input.commands, past
+        )
         return [np.array(self.texts.hash(features)) for features in described]
 
-    def _add_hand_rule(self, position: Position, opinion: ActionScores) -> ActionScores:
-        moment = position.moment
+    def _add_hand_rule(self, position: Position, prior_output: ActionScores) -> ActionScores:
+        prior_input = position.prior_input
         past = [turn.command for turn in self._episodes[position.slot].past]
         weights = self._tasks.goal_bonus, self._tasks.repeat_penalty
         scores = np.array(
-            [hand_rule(moment.instruction, command, past, *weights) for command in moment.commands]
+            [
+                hand_rule(prior_input.instruction, command, past, *weights)
+                for command in prior_input.commands
+            ]
         )
         return replace(
-            opinion, scores=scores if opinion.scores is None else scores + opinion.scores
+            prior_output,
+            scores=scores if prior_output.scores is None else scores + prior_output.scores,
         )

@@ -76,7 +76,7 @@ class _ErringActor(TutorActor):
             if is_unchanged and self._texts.string(before) not in state.commands:
                 return Position(slot, 0, (), before, replace(state, observation=observation))
         position = super().position(slot, observation, info, before)
-        self._states[slot] = position.moment
+        self._states[slot] = position.prior_input
         return position
 
     def _choose(self, state: PriorInput, rng: np.random.Generator) -> Choice:
@@ -115,7 +115,9 @@ def _is_forfeit(episode: Played, texts: Texts) -> bool:
     """Return whether the game has failed, or was lost by an unlisted command."""
     if episode.error is not None:
         return True
-    is_listed = texts.string(episode.choices[-1].command) in episode.positions[-2].moment.commands
+    is_listed = (
+        texts.string(episode.choices[-1].command) in episode.positions[-2].prior_input.commands
+    )
     return episode.terminated and not episode.won and not is_listed
 
 

@@ -44,24 +44,26 @@ class ReplayActor(BaseActor):
         self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
     ) -> Position:
         """Add a turn to the episode, without giving its texts numbers."""
-        return Position(slot, 0, (), before, self._moment(slot, observation, info, before))
+        return Position(
+            slot, 0, (), before, self._build_prior_input(slot, observation, info, before)
+        )
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
         """Return whether the next command can be played."""
-        state = position.moment
+        state = position.prior_input
         return state.turn < len(self._commands) and self._commands[state.turn] in state.commands
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return the next command."""
-        commands = (self._commands[position.moment.turn] for position in positions)
+        commands = (self._commands[position.prior_input.turn] for position in positions)
         return [Choice(self._texts.intern(command), np.zeros(0), 0.0) for command in commands]
 
 
 def read_episode(played: Played, texts: Texts) -> Episode:
     """Return a whole episode as plain text; ``texts`` are those of its actor."""
-    states = [position.moment for position in played.positions]
+    states = [position.prior_input for position in played.positions]
     return Episode(
         instruction=states[0].instruction,
         observations=[state.observation for state in states],

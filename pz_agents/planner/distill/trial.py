@@ -114,7 +114,7 @@ class _TrialActor(PriorActor):
         self._seen: dict[int, list[Position]] = {}
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
-        if position.moment.turn == 1:
+        if position.prior_input.turn == 1:
             self._seen[position.slot] = []
         self._seen[position.slot].append(position)
         return _count_visits(self._seen[position.slot]) < self._patience
@@ -154,7 +154,7 @@ def put_repeats_last(episodes: Sequence[Played]) -> list[Played]:
     """Return one episode of each first state, and then the others, so that few tasks are missed."""
     by_start: dict[object, Played] = {}
     for episode in episodes:
-        state = episode.positions[0].moment
+        state = episode.positions[0].prior_input
         by_start.setdefault((state.instruction, state.observation), episode)
     firsts = set(by_start.values())
     return sorted(episodes, key=lambda episode: episode not in firsts)
@@ -164,7 +164,7 @@ def find_words(positions: Iterable[Position]) -> set[str]:
     """Return the words of the instructions, observations and commands; none that has a digit."""
     texts: set[str] = set()
     for position in positions:
-        state = position.moment
+        state = position.prior_input
         texts.update((state.instruction, state.observation), state.commands)
     return set(_WORD.findall("\n".join(texts).lower()))
 
@@ -195,4 +195,6 @@ def is_behind(leads: Sequence[float]) -> bool:
 
 
 def _count_visits(positions: Iterable[Position]) -> int:
-    return max(Counter(position.moment.observation for position in positions).values(), default=0)
+    return max(
+        Counter(position.prior_input.observation for position in positions).values(), default=0
+    )

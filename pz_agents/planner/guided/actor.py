@@ -85,10 +85,10 @@ class GuidedPlannerActor(PlannerActor):
         self._drawn: dict[int, float] = {}
         self.returns: list[tuple[float, float]] = []
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Also draw the prior's weight in a training episode."""
-        super().begin(position, turns, stream)
-        self._drawn[position.slot] = self._weights.draw(stream)
+        super().begin(position, turns, rng)
+        self._drawn[position.slot] = self._weights.draw(rng)
 
     def finish(self, position: Position) -> None:
         """Also note the episode's return."""
@@ -99,25 +99,25 @@ class GuidedPlannerActor(PlannerActor):
             self.returns.append((self._drawn[position.slot], value))
 
     def ask_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[ActionScores]:
         """Return the prior's weighted log-probs. It is not asked where it could change nothing."""
         weights = self._weigh(positions)
         asked = [n for n, weight in enumerate(weights) if weight and len(positions[n].commands) > 1]
-        answers = super().ask_prior([positions[n] for n in asked], [streams[n] for n in asked])
-        opinions = [ActionScores()] * len(positions)
+        answers = super().ask_prior([positions[n] for n in asked], [rngs[n] for n in asked])
+        prior_outputs = [ActionScores()] * len(positions)
         for number, answer in zip(asked, answers, strict=True):
-            opinions[number] = answer
+            prior_outputs[number] = answer
             if answer.scores is not None:
                 scores = weights[number] * _smoothed_log(softmax(answer.scores / self._temperature))
-                opinions[number] = replace(answer, scores=scores)
+                prior_outputs[number] = replace(answer, scores=scores)
                 if not self._policy.is_plain:
                     self._guide_search(positions[number], scores)
-        return opinions
+        return prior_outputs
 
     def _guide_search(self, position: Position, scores: Floats) -> None:
         """Let the search expand a root's edges by the product of the policy and the prior."""
-        node, commands = self._plays[position.slot].node, position.moment.commands
+        node, commands = self._plays[position.slot].node, position.prior_input.commands
         policy = _smoothed_log(np.array([node.prior.get(command, 0.0) for command in commands]))
         node.root_prior = dict(zip(commands, softmax(policy + scores).tolist(), strict=True))
 
@@ -134,29 +134,31 @@ class LearnedPriorActor(GuidedPlannerActor):
         self._learned, self._is_alone = learned, alone
 
     def ask_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[ActionScores]:
         """Return the prior's weighted log-probs, less the penalties for failures."""
         if not positions:
             return []
         plays = [self._plays[position.slot] for position in positions]
-        lists = [position.moment.commands for position in positions]
+        lists = [position.prior_input.commands for position in positions]
         log_probs = self._learned([play.node.state for play in plays], lists).double().numpy()
         rows = np.split(log_probs, np.cumsum([*map(len, lists)])[:-1])
         weights = [1.0] * len(plays) if self._is_alone else self._weigh(positions)
-        opinions = []
+        prior_outputs = []
         for play, commands, row, weight in zip(plays, lists, rows, weights, strict=True):
             scores = _smoothed_log(softmax(row), _LEARNED_UNIFORM_SHARE)
             failures = _count_failures(play.episode, commands, self._policy.profile)
-            opinions.append(ActionScores(weight * (scores - _FAILURE_PENALTY * failures)))
-        return opinions
+            prior_outputs.append(ActionScores(weight * (scores - _FAILURE_PENALTY * failures)))
+        return prior_outputs
 
-    def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:
+    def score_commands(
+        self, play: Play, commands: Sequence[str], prior_output: ActionScores
+    ) -> Floats:
         """Return [A] the scores of the commands at the root. Training samples by them."""
-        if self._is_alone and opinion.scores is not None:
-            return opinion.scores
+        if self._is_alone and prior_output.scores is not None:
+            return prior_output.scores
         has_plan = play.node.is_searched and self._policy.profile.is_deterministic
-        return super().score_commands(play, commands, ActionScores() if has_plan else opinion)
+        return super().score_commands(play, commands, ActionScores() if has_plan else prior_output)
 
 
 class GuidedPlannerAgent(PlannerAgent):

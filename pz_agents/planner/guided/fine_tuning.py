@@ -81,17 +81,19 @@ class FineTuner:
         advantages = episode.rewards
         if settings.critic == "world_model":
             advantages = _estimate_advantages(episode, policy)
-        for turn, moment in enumerate(list_states(episode, game)):
-            commands, played = moment.commands, episode.commands[turn]
+        for turn, prior_input in enumerate(list_states(episode, game)):
+            commands, played = prior_input.commands, episode.commands[turn]
             if len(commands) < 2 or not (turn in lessons or settings.rft_weight * advantages[turn]):
                 continue
             try:
-                prefix = prior.prefix(moment)
+                prefix = prior.prefix(prior_input)
             except ModelError:
                 return
             targets = np.array([command == lessons.get(turn) for command in commands], float)
             place = commands.index(played)
-            yield prior.decision(prefix, prior.replies(moment), targets, place, advantages[turn])
+            yield prior.decision(
+                prefix, prior.replies(prior_input), targets, place, advantages[turn]
+            )
 
 
 def _estimate_advantages(episode: Episode, policy: Policy) -> list[float]:

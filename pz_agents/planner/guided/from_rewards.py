@@ -28,13 +28,13 @@ class NotingActor(GuidedPlannerActor):
         self._noted_prior = WarmPrior(warm_policy)
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Search from all positions at once."""
-        return list(map(self._add_note, positions, super().choose(positions, streams)))
+        return list(map(self._add_note, positions, super().choose(positions, rngs)))
 
     def _add_note(self, position: Position, choice: Choice) -> Choice:
-        state = position.moment
+        state = position.prior_input
         probs = {WARM_START_NOTE: self._noted_prior.predict(state)}
         shown = [n for n, name in enumerate(state.commands) if name in choice.notes["values"]]
         note = describe_parts(state, ActionScores(), probs, shown)

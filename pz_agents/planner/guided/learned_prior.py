@@ -52,17 +52,17 @@ class Question(NamedTuple):
 
 def episode_of(played: Played) -> Episode:
     """Return a collected episode as the learned prior reads it."""
-    moments = [position.moment for position in played.positions]
+    prior_inputs = [position.prior_input for position in played.positions]
     commands = [
-        position.moment.commands[position.commands.index(choice.command)]
+        position.prior_input.commands[position.commands.index(choice.command)]
         for position, choice in zip(played.positions, played.choices, strict=False)
     ]
     # A game without a score tells only the sum of its rewards.
     rewards = played.rewards if any(played.rewards) else (*played.rewards[1:], played.reward)
     return Episode(
-        moments[0].instruction,
-        [moment.observation for moment in moments],
-        [moment.commands for moment in moments],
+        prior_inputs[0].instruction,
+        [prior_input.observation for prior_input in prior_inputs],
+        [prior_input.commands for prior_input in prior_inputs],
         commands,
         [*rewards],
         won=bool(played.success),
@@ -152,7 +152,9 @@ class LearnedPrior(LearningPrior):
 
     def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
         """Return the log-probs of each state's commands."""
-        rows = self._ask([Question(self._read(moment), moment.commands) for moment in moments])
+        rows = self._ask(
+            [Question(self._read(prior_input), prior_input.commands) for prior_input in moments]
+        )
         return [
             ActionScores(scores, statistics={"ok": 1.0, "entropy": entropy(softmax(scores))})
             for scores in (row.double().numpy() for row in rows)
@@ -241,9 +243,9 @@ class LearnedPrior(LearningPrior):
         if self._optimizer:
             self._optimizer.load_state_dict(state["optimizer"])
 
-    def _read(self, moment: PriorInput) -> str:
+    def _read(self, prior_input: PriorInput) -> str:
         """Return what a state's commands are read behind."""
-        return moment.instruction
+        return prior_input.instruction
 
     def _read_turn(self, instruction: str, episode: Episode, turn: int) -> str:
         """Return what ``_read`` has returned in a turn of a finished episode."""

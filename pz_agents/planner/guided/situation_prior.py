@@ -73,9 +73,9 @@ class SituationPrior(LearnedPrior):
         pairs = ((context, name) for (context, commands), _ in self._lessons for name in commands)
         return list(dict.fromkeys(pairs))
 
-    def _read(self, moment: PriorInput) -> str:
-        turns = ((seen, command) for seen, command, _ in moment.history)
-        return write_situation(moment.instruction, turns, moment.observation)
+    def _read(self, prior_input: PriorInput) -> str:
+        turns = ((seen, command) for seen, command, _ in prior_input.history)
+        return write_situation(prior_input.instruction, turns, prior_input.observation)
 
     def _read_turn(self, instruction: str, episode: Episode, turn: int) -> str:
         first = max(turn - self.settings.history, 0)

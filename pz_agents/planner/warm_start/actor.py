@@ -106,13 +106,15 @@ class WarmActor(BaseActor):
         self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
     ) -> Position:
         """Add a turn to the slot's episode. Texts get numbers only once they are played."""
-        return Position(slot, 0, (), before, self._moment(slot, observation, info, before))
+        return Position(
+            slot, 0, (), before, self._build_prior_input(slot, observation, info, before)
+        )
 
     def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return a command for each position."""
-        return list(map(self._choose, (position.moment for position in positions), streams))
+        return list(map(self._choose, (position.prior_input for position in positions), rngs))
 
     def _choose(self, state: PriorInput, rng: np.random.Generator) -> Choice:
         probs = self._prior.predict(state)
@@ -134,10 +136,10 @@ class SamplingActor(WarmActor):
         self._penalizes = [True] * slots
         self._is_random = [False] * slots
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Draw whether the episode penalizes repeats, and whether it is played at random."""
-        self._penalizes[position.slot] = self._policy.loop_trial.draw(stream)
-        self._is_random[position.slot] = stream.random() < self.random_share
+        self._penalizes[position.slot] = self._policy.loop_trial.draw(rng)
+        self._is_random[position.slot] = rng.random() < self.random_share
 
     def _choose(self, state: PriorInput, rng: np.random.Generator) -> Choice:
         reader, features = self._prior.read(state)

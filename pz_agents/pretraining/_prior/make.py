@@ -91,10 +91,12 @@ def _game_key(game: str) -> str:
 
 def find_hits(model: LanguageModel, lessons: Sequence[Lesson]) -> list[bool]:
     """Return for each lesson whether the model's favourite command is a right one."""
-    opinions = TranscriptPrior(model, PRIOR_SETTINGS).score_actions([row.state for row in lessons])
+    prior_outputs = TranscriptPrior(model, PRIOR_SETTINGS).score_actions(
+        [row.state for row in lessons]
+    )
     return [
-        opinion.scores is not None and int(opinion.scores.argmax()) in lesson.right
-        for opinion, lesson in zip(opinions, lessons, strict=True)
+        prior_output.scores is not None and int(prior_output.scores.argmax()) in lesson.right
+        for prior_output, lesson in zip(prior_outputs, lessons, strict=True)
     ]
 
 

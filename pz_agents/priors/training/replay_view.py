@@ -51,7 +51,7 @@ class ReplayView:
         returns = sorted((sum(one.rewards), one.origin.env) for one in self._replay.segments)
         return {env: total for total, env in returns}
 
-    def moment(self, segment: Segment, turn: int, history: int) -> PriorInput:
+    def prior_input(self, segment: Segment, turn: int, history: int) -> PriorInput:
         """Return a turn as a language model sees it, with up to ``history`` past turns."""
         shown = range(max(turn - history, 0), turn)
         return PriorInput(

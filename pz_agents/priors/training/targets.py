@@ -127,22 +127,22 @@ def make_decisions(
                 if world is None
                 else estimate_advantages(world, segment, replay.texts)
             )
-        moment = replay.moment(segment, turn, prior.settings.history)
-        if not moment.commands:
+        prior_input = replay.prior_input(segment, turn, prior.settings.history)
+        if not prior_input.commands:
             raise ConfigError(
                 "this game has no list, and only language_learner.critic=heads learns from the "
                 "replies of language.propose=sample. Set that, or language.propose=auto"
             )
         try:
             decision = prior.decision(
-                _find_prefix(segment, turn, moment, prior),
-                prior.replies(moment),
+                _find_prefix(segment, turn, prior_input, prior),
+                prior.replies(prior_input),
                 compute_target(target, replay, segment, turn),
                 segment.played_at(turn),
                 float(advantages[segment][turn]),
             )
             thinks = prior.settings.reasoning
-            decisions.append(prior._mark_thought(decision, moment) if thinks else decision)
+            decisions.append(prior._mark_thought(decision, prior_input) if thinks else decision)
         except ModelError:
             # No prompt fits, which was counted when the turn was played.
             continue
@@ -167,19 +167,19 @@ def make_examples(
         is_ranked_list = search.is_sampled.any() and not len(search.reply_ids)
         if len(search.llm_scores) < 2 or is_ranked_list:
             continue
-        moment = replay.moment(segment, turn, prior.settings.history)
+        prior_input = replay.prior_input(segment, turn, prior.settings.history)
         weights = compute_target(target, replay, segment, turn)
         played = segment.played_at(turn)
-        if moment.commands:
-            prefix = _find_prefix(segment, turn, moment, prior)
+        if prior_input.commands:
+            prefix = _find_prefix(segment, turn, prior_input, prior)
             commands = _select_commands(search.llm_scores, weights, played)
-            listed = prior.candidates(prior.replies(moment))
+            listed = prior.candidates(prior.replies(prior_input))
             replies = [listed[command] for command in commands]
             old_scores = search.llm_scores[commands]
             if prior.settings.kind not in SCORING:
                 old_scores = np.full(len(commands), np.nan)
         else:
-            prefix = prior._request_proposal(moment).prompt_ids
+            prefix = prior._request_proposal(prior_input).prompt_ids
             commands, old_scores = search.reply_commands, search.reply_log_probs
             replies = np.split(search.reply_ids, search.reply_lengths.cumsum()[:-1])
         # Replies with the same command share its weight and its advantage.
@@ -190,7 +190,7 @@ def make_examples(
             shares=(shares / (shares.sum() or 1.0)).astype(np.float32),
             advantages=(portions * is_played * segment.advantages[turn]).astype(np.float32),
             old_scores=old_scores.astype(np.float32),
-            is_listed=np.array(bool(moment.commands)),
+            is_listed=np.array(bool(prior_input.commands)),
         )
         examples.append(ReplyExample(prefix, replies, int(is_played.argmax()), reply_target))
     return examples
@@ -204,7 +204,7 @@ def _select_commands(scores: Floats, weights: Floats, played: int) -> Integers:
     return np.unique([*likeliest[shares[likeliest] > MIN_SHARE], *favourites, played])
 
 
-def _find_prefix(segment: Segment, turn: int, moment: PriorInput, prior: LanguagePrior) -> Ids:
+def _find_prefix(segment: Segment, turn: int, prior_input: PriorInput, prior: LanguagePrior) -> Ids:
     """Return a turn's prompt: written again or, if the model has thought aloud, as sampled."""
     sampled = segment.origin.prefixes[turn] if segment.origin.prefixes else None
-    return prior.prefix(moment) if sampled is None else sampled
+    return prior.prefix(prior_input) if sampled is None else sampled

@@ -38,13 +38,13 @@ class ImprovingActor(Actor):
         self._is_searched = [self._needs_tree()] * slots
         self._features: dict[int, Features] = {}
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+    def begin(self, position: Position, turns: int, rng: np.random.Generator) -> None:
         """Draw whether a training episode follows the prior, and whether it tries the tree."""
-        super().begin(position, turns, stream)
-        self._is_guided[position.slot] = stream.random() >= self._heads.unguided_share
+        super().begin(position, turns, rng)
+        self._is_guided[position.slot] = rng.random() >= self._heads.unguided_share
         improve = self._settings.improve
         self._is_searched[position.slot] = self._needs_tree() or (
-            improve.tree and stream.random() < improve.tree_share
+            improve.tree and rng.random() < improve.tree_share
         )
 
     def _needs_tree(self) -> bool:
@@ -54,15 +54,15 @@ class ImprovingActor(Actor):
         self,
         positions: Sequence[Position],
         answers: Sequence[ActionScores],
-        streams: Sequence[np.random.Generator],
+        rngs: Sequence[np.random.Generator],
         counts: Sequence[GraphCounts],
     ) -> list[Choice]:
         if encoder := self._texts.encoder:
             encoder.read_ahead(
                 [position.text for position in positions if position.text],
-                [command for position in positions for command in position.moment.commands],
+                [command for position in positions for command in position.prior_input.commands],
             )
-        turns = list(zip(positions, answers, streams, counts, strict=True))
+        turns = list(zip(positions, answers, rngs, counts, strict=True))
         with_tree = [turn for turn in turns if self._is_searched[turn[0].slot]]
         searched = iter(super()._search_roots(*zip(*with_tree, strict=True)) if with_tree else ())
         return [
@@ -91,13 +91,13 @@ class ImprovingActor(Actor):
         return replace(choice, notes=notes)
 
     def ask_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
     ) -> list[ActionScores]:
         """An improved root draws the prior's seed without one too, to play as at weight 0."""
         if self._prior is None:
-            for rng in streams:
+            for rng in rngs:
                 draw_prior_seed(rng)
-        return super().ask_prior(positions, streams)
+        return super().ask_prior(positions, rngs)
 
     def _add_answer(self, position: Position, answer: ActionScores) -> Position:
         """Return a position with the prior's sampled commands and hidden states."""
@@ -133,10 +133,10 @@ class ImprovingActor(Actor):
     def _read_features(self, position: Position, root: RootInput) -> Features:
         assert position.text is not None
         encoder = self._texts.encoder or NgramEncoder(self._settings.improve.width)
-        commands, played = position.moment.commands, self._played(position)
+        commands, played = position.prior_input.commands, self._played(position)
         features = read_features(encoder, position.text, commands, played, root, self._settings)
         if self._settings.improve.quotes:
-            return add_quotes(features, position.moment.instruction, commands, played)
+            return add_quotes(features, position.prior_input.instruction, commands, played)
         return features
 
     def _record_root(

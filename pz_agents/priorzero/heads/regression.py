@@ -44,8 +44,8 @@ class CrossValidatedRidge:
         predictions = np.full(len(targets), targets.mean())
         centred = (targets - targets.mean()).astype(np.float32)
         for mask, fold, factor in zip(self._masks, self._folds, self._factors, strict=True):
-            moments = torch.from_numpy(centred * ~mask) @ self._rows
-            predictions[mask] += (fold @ torch.cholesky_solve(moments[:, None], factor))[
+            prior_inputs = torch.from_numpy(centred * ~mask) @ self._rows
+            predictions[mask] += (fold @ torch.cholesky_solve(prior_inputs[:, None], factor))[
                 :, 0
             ].numpy()
         return predictions

@@ -187,14 +187,14 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         settings = self.settings
         prior, states, visits = self._trials.prior, [], []
         for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, random)):
-            moment = memory.moment(segment, turn, settings.prior_settings.history)
+            prior_input = memory.prior_input(segment, turn, settings.prior_settings.history)
             target = np.zeros(0)  # a state whose commands were sampled shows none
-            if moment.commands:
+            if prior_input.commands:
                 target = compute_target(self._target, memory, segment, turn)
             try:
-                text, ids = prior.prompt(moment)
+                text, ids = prior.prompt(prior_input)
                 if settings.sft_weight and target.any():
-                    shown = prior.prefix(moment), prior.replies(moment), target
+                    shown = prior.prefix(prior_input), prior.replies(prior_input), target
                     visits.append(make_visits_row(prior.decision(*shown, 0, 0.0)))
             except ModelError:
                 self._unfit += 1
@@ -209,14 +209,14 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
                     env=segment.origin.env,
                     env_seed=segment.origin.env_seed,
                     before=memory.strings(segment.actions[:turn]),
-                    seen=moment.observation,
-                    commands=moment.commands,
+                    seen=prior_input.observation,
+                    commands=prior_input.commands,
                     prompt=text,
                     prompt_ids=ids,
                     seeds=tuple(seeds),
-                    replies=prior.replies(moment),
+                    replies=prior.replies(prior_input),
                     shares=tuple(target.tolist()),
-                    moment=moment,
+                    prior_input=prior_input,
                 )
             )
         return Rollout(states, visits)

@@ -106,7 +106,7 @@ class AnswerPrior(LanguagePrior):
         self._room = min(settings.prompt_max_len, model.max_context - self.reply_tokens)
         [self._behind] = encode_after(model, "<think>", [_CLOSING])
 
-    def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
+    def prompt(self, prior_input: PriorInput) -> tuple[str, Ids]:
         """Return the text and the ids of the longest prompt of a state that fits.
 
         Raises:
@@ -114,12 +114,12 @@ class AnswerPrior(LanguagePrior):
             ModelError: not even a prompt without an observation fits.
         """
         if self.settings.history_jump > 1:
-            moment = self._shown(moment)
+            prior_input = self._shown(prior_input)
         if self.numbered:
-            moment = replace(moment, history=moment.history[-_COMPACT_HISTORY:])
+            prior_input = replace(prior_input, history=prior_input.history[-_COMPACT_HISTORY:])
         elif self.settings.is_native:
-            moment = show_forms(moment)
-        for part in shorten(moment, _COMPACT_CHARS if self.numbered else None):
+            prior_input = show_forms(prior_input)
+        for part in shorten(prior_input, _COMPACT_CHARS if self.numbered else None):
             written = self._text(part)
             text = written.removeprefix(_BOS)
             ids = self.model.encode(text)
@@ -168,24 +168,24 @@ class AnswerPrior(LanguagePrior):
         formed = _FORM.fullmatch(reply) is not None and len(_TAG.findall(reply)) == 3
         return Answer(command or None, formed)
 
-    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
-        return GenerateRequest(self.prompt(moment)[1], self.reply_tokens, 0, stops=self.stops)
+    def _request_proposal(self, prior_input: PriorInput) -> GenerateRequest:
+        return GenerateRequest(self.prompt(prior_input)[1], self.reply_tokens, 0, stops=self.stops)
 
-    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
-        return [self.read(reply, moment.commands).command or ""]
+    def _read_proposals(self, reply: str, prior_input: PriorInput) -> list[str]:
+        return [self.read(reply, prior_input.commands).command or ""]
 
-    def _text(self, moment: PriorInput) -> str:
+    def _text(self, prior_input: PriorInput) -> str:
         import jinja2
 
         values = {
             "bos_token": _BOS,
             "compact": self.numbered,
-            "instruction": drop_reply_format(moment),
-            "observation": moment.observation,
-            "commands": moment.commands,
+            "instruction": drop_reply_format(prior_input),
+            "observation": prior_input.observation,
+            "commands": prior_input.commands,
             "history": [
                 {"observation": seen.strip(), "command": command, "reward": f"{reward:g}"}
-                for seen, command, reward in moment.history
+                for seen, command, reward in prior_input.history
             ],
         }
         try:
@@ -214,9 +214,9 @@ class _TranscriptAnswerPrior(TranscriptPrior):
         self.reply_tokens = min(settings.max_new_tokens, _COMMAND_TOKENS)
         self._room = min(settings.prompt_max_len, model.max_context - self.reply_tokens)
 
-    def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
+    def prompt(self, prior_input: PriorInput) -> tuple[str, Ids]:
         """Return the text and the ids of the longest transcript of a state that fits."""
-        return fit_transcript(self.model, self._shown(moment), self._room)
+        return fit_transcript(self.model, self._shown(prior_input), self._room)
 
     def choices(self, commands: Sequence[str]) -> Choices:
         """Return the replies that may be sampled, where the model can keep to them.
@@ -241,9 +241,9 @@ class _OwnAnswerPrior(OwnPromptPrior):
         super().__init__(model, settings.prior_settings)
         self.reply_tokens = settings.max_new_tokens
 
-    def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
+    def prompt(self, prior_input: PriorInput) -> tuple[str, Ids]:
         """Return the text and the ids of the episode's conversation so far."""
-        ids = self.prefix(moment)
+        ids = self.prefix(prior_input)
         return self.model.decode(ids), ids
 
     def choices(self, replies: Sequence[str]) -> Choices:

@@ -91,7 +91,7 @@ class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
         return _nodes(self.engines, self.learner_ranks, self.colocate_all)
 
     def prior(self, model: LanguageModel) -> LanguagePrior:
-        """Return what asks ``model`` for its opinion: in the prompts that it is trained on."""
+        """Return the prior that asks ``model`` in the prompts that it is trained on."""
         if self.prior_settings.ranks:  # a chat API, which is frozen
             return super().prior(model)
         return make_answer_prior(model, self)

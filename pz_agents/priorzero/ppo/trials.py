@@ -49,7 +49,7 @@ class State:
     key: of its group. before: the commands that lead there from the seed's start. seen: what the
     game then says. commands: its admissible ones. seeds: one a reply. replies: each command as the
     prior writes it; empty: as it is. shares: the search's policy over the commands.
-    moment: the state as the prior sees it, for playing on.
+    prior_input: the state as the prior sees it, for playing on.
     """
 
     key: str
@@ -63,7 +63,7 @@ class State:
     seeds: tuple[int, ...]
     replies: tuple[str, ...] = ()
     shares: tuple[float, ...] = ()
-    moment: PriorInput | None = None
+    prior_input: PriorInput | None = None
 
 
 class Outcome(NamedTuple):
@@ -209,9 +209,9 @@ class Trials:
             counts = command.casefold() in searched or gain != 0 or env.state_key() != key
             valid = command.casefold() in listed or (bool(after["valid"]) and counts)
             outcome = Outcome(observation, gain, after, terminated, valid)
-            if self._settings.rewards.task_return and state.moment:
+            if self._settings.rewards.task_return and state.prior_input:
                 if not (terminated or truncated):
-                    gain += self._play_on(env, state.moment, command, outcome)
+                    gain += self._play_on(env, state.prior_input, command, outcome)
                 outcome = outcome._replace(task_return=gain / (after["max_score"] or 1.0))
             outcomes[command] = outcome
         # Where returns are negative, a reply without a command must not be the best.
@@ -225,12 +225,16 @@ class Trials:
             return learned_reward(reward, score_gain)
         return float(score_gain)
 
-    def _play_on(self, env: TextEnv, moment: PriorInput, command: str, outcome: Outcome) -> float:
+    def _play_on(
+        self, env: TextEnv, prior_input: PriorInput, command: str, outcome: Outcome
+    ) -> float:
         """Play greedily from the ``outcome`` of ``command``; return the later, discounted gains."""
         total = 0.0
-        for turn in range(1, self._settings.max_turns - moment.turn):
-            moment = _advance(moment, command, outcome, self._settings.prior_settings.history)
-            command = self._choose_greedily(moment)
+        for turn in range(1, self._settings.max_turns - prior_input.turn):
+            prior_input = _advance(
+                prior_input, command, outcome, self._settings.prior_settings.history
+            )
+            command = self._choose_greedily(prior_input)
             if not command:
                 break
             observation, reward, terminated, truncated, info = env.step(command)
@@ -242,24 +246,26 @@ class Trials:
                 break
         return total
 
-    def _choose_greedily(self, moment: PriorInput) -> str:
+    def _choose_greedily(self, prior_input: PriorInput) -> str:
         """Return the command of the model's greedy reply; empty if that has none."""
-        choices = self.prior.choices(self.prior.replies(moment))
-        request = self._request(self.prior.prompt(moment)[1], 0, 0.0, choices)
+        choices = self.prior.choices(self.prior.replies(prior_input))
+        request = self._request(self.prior.prompt(prior_input)[1], 0, 0.0, choices)
         [reply] = self._generate([replace(request, goes_on=True)])
-        return self.prior.read(self._model.decode(reply.token_ids), moment.commands).command or ""
+        return (
+            self.prior.read(self._model.decode(reply.token_ids), prior_input.commands).command or ""
+        )
 
 
-def _advance(moment: PriorInput, command: str, outcome: Outcome, history: int) -> PriorInput:
+def _advance(prior_input: PriorInput, command: str, outcome: Outcome, history: int) -> PriorInput:
     """Return the state after ``command``, with up to ``history`` past turns."""
-    first = max(len(moment.history) + 1 - history, 0)
+    first = max(len(prior_input.history) + 1 - history, 0)
     return replace(
-        moment,
+        prior_input,
         observation=outcome.observation,
         commands=tuple(dict.fromkeys(known_commands(outcome.info) or ())),
-        history=(*moment.history, (moment.observation, command, outcome.gain))[first:],
-        past_lists=(*moment.past_lists, moment.commands)[first:],
-        turn=moment.turn + 1,
+        history=(*prior_input.history, (prior_input.observation, command, outcome.gain))[first:],
+        past_lists=(*prior_input.past_lists, prior_input.commands)[first:],
+        turn=prior_input.turn + 1,
     )
 
 

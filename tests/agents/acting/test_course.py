@@ -12,7 +12,7 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.migrate import upgrade_warm_start_phase
 from pz_agents.training.stopping import TASKS
 
-POSITION = SimpleNamespace(moment=PriorInput("A room.", "", ("go",)))
+POSITION = SimpleNamespace(prior_input=PriorInput("A room.", "", ("go",)))
 
 
 def play(wins, count):

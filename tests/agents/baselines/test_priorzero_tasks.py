@@ -80,7 +80,7 @@ def test_untrained_it_plays_as_its_model_plays_alone(
     given = settings(model, env=env, env_kwargs=env_kwargs, max_turns=7, language_learner=None)
     trainer = load_trainer("priorzero")(given, tmp_path, None)
     prompts, prefix = [], trainer.prior.prefix
-    trainer.prior.prefix = lambda moment: prompts.append(prefix(moment)) or prompts[-1]
+    trainer.prior.prefix = lambda prior_input: prompts.append(prefix(prior_input)) or prompts[-1]
 
     def play(agent):
         options = {"limits": Limits(turns=7), "concurrency": 1, "seed": 0}
@@ -107,18 +107,18 @@ def test_a_turn_from_the_replay_has_the_prompt_that_it_was_played_with(tmp_path)
     trainer = load_trainer("priorzero")(given, tmp_path, None)
     prior, asked = trainer.prior, []
     score = prior.score_actions
-    prior.score_actions = lambda moments: asked.extend(moments) or score(moments)
+    prior.score_actions = lambda prior_inputs: asked.extend(prior_inputs) or score(prior_inputs)
     trainer.collect(1)
     trainer.learn(1)
     trainer.close()
     view = ReplayView(trainer.latent.replay, trainer.latent.texts)
     turns = [(s, turn) for s in trainer.latent.replay.segments for turn in range(len(s.actions))]
-    for moment, turn, decision in zip(
+    for prior_input, turn, decision in zip(
         asked, turns, make_decisions(view, turns, prior, None), strict=True
     ):
-        shown = view.moment(*turn, prior.settings.history)
-        assert (shown.past_lists, shown.game) == (moment.past_lists, ("toy", "action"))
-        assert np.array_equal(decision.prefix_ids, prior.prefix(moment))
+        shown = view.prior_input(*turn, prior.settings.history)
+        assert (shown.past_lists, shown.game) == (prior_input.past_lists, ("toy", "action"))
+        assert np.array_equal(decision.prefix_ids, prior.prefix(prior_input))
         assert prior.model.decode(decision.candidates[0]) == "<action>1</action>"
 
 

@@ -69,7 +69,7 @@ def at_the_shelf(given, policy=None, **kwargs):
     observation, *_, info = env.step("open door")
     position = actor.position(0, observation, info, first.commands[1])
     [choice] = actor.choose([position], [np.random.default_rng(0)])
-    right = position.moment.commands.index(f"take {info['task_id']}")
+    right = position.prior_input.commands.index(f"take {info['task_id']}")
     return choice, position.commands.index(choice.command), right
 
 

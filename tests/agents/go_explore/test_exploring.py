@@ -236,15 +236,17 @@ def test_first_episode_records_the_route_of_a_hesitant_prior(tmp_path):
 
 def test_prior_plays_only_the_first_of_many_starts(tmp_path):
     prior = prior_for_lock(0)
-    prior.score_actions = lambda moments: [ActionScores(np.zeros(len(x.commands))) for x in moments]
+    prior.score_actions = lambda prior_inputs: [
+        ActionScores(np.zeros(len(x.commands))) for x in prior_inputs
+    ]
     _, episodes = collect(tmp_path, prior, "lamps:NamedLamps")
     assert [len(x.choices[0].search.visits) for x in episodes].count(0) == 1 < len(episodes)
 
 
 def test_prior_hands_over_to_the_search_50_turns_after_its_last_gain(tmp_path):
-    def visit_lair_once(moments):
-        wanted = ["west" if x.turn else "east" for x in moments]
-        lists = [np.array(x.commands) for x in moments]
+    def visit_lair_once(prior_inputs):
+        wanted = ["west" if x.turn else "east" for x in prior_inputs]
+        lists = [np.array(x.commands) for x in prior_inputs]
         return [ActionScores(1.0 * (a == b)) for a, b in zip(lists, wanted, strict=True)]
 
     prior = prior_for_lock(0)
@@ -283,7 +285,7 @@ def test_a_bonus_is_added_to_the_q_value_of_its_command(tmp_path):
 
 @pytest.mark.parametrize(("value", "leaves"), [(5.0, True), (0.0, False)])
 def test_evaluation_leaves_a_loop_while_it_expects_a_reward(value, leaves):
-    def start(positions, streams, counts):
+    def start(positions, rngs, counts):
         root = RootInput(
             np.array([0.7, 0.1, 0.1, 0.1]), value, None, np.zeros(4), False, *counts[0]
         )

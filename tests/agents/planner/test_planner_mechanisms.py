@@ -78,14 +78,12 @@ class Player:
         )
         return self
 
-    def count(self, command, draws=20, before=lambda stream: None):
+    def count(self, command, draws=20, before=lambda rng: None):
         """Return in how many of some draws it plays ``command``."""
         played = []
-        for stream in map(np.random.default_rng, range(draws)):
-            before(stream)
-            played.append(
-                self.texts.string(self.actor.choose([self.position], [stream])[0].command)
-            )
+        for rng in map(np.random.default_rng, range(draws)):
+            before(rng)
+            played.append(self.texts.string(self.actor.choose([self.position], [rng])[0].command))
         return played.count(command)
 
 

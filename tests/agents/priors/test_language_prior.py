@@ -127,17 +127,17 @@ def test_a_compact_prompt_is_the_last_commands_and_the_observation():
 @pytest.mark.parametrize("reduction", ["mean", "sum"])
 def test_scores_are_those_of_separate_full_forward_passes(model, reduction):
     prior = LanguagePrior(model, LanguageSettings(reduction=reduction))
-    (opinion,) = prior.score_actions([MOMENT])
-    for score, ids in zip(opinion.scores, prior.candidates(COMMANDS), strict=True):
-        row = torch.from_numpy(np.concatenate([opinion.prefix_ids, ids]).astype(np.int64))
+    (prior_output,) = prior.score_actions([MOMENT])
+    for score, ids in zip(prior_output.scores, prior.candidates(COMMANDS), strict=True):
+        row = torch.from_numpy(np.concatenate([prior_output.prefix_ids, ids]).astype(np.int64))
         with torch.no_grad():
             logits = model.network(row[None]).logits[0]
         log_probs = torch.log_softmax(logits[:-1], -1).gather(1, row[1:, None])[-len(ids) :]
         expected = log_probs.mean() if reduction == "mean" else log_probs.sum()
         assert score == pytest.approx(float(expected), abs=1e-4)
-    assert opinion.statistics["ok"] == 1.0
-    assert opinion.statistics["retries"] == 0.0
-    assert 0.0 <= opinion.statistics["entropy"] <= np.log(len(COMMANDS)) + 1e-9
+    assert prior_output.statistics["ok"] == 1.0
+    assert prior_output.statistics["retries"] == 0.0
+    assert 0.0 <= prior_output.statistics["entropy"] <= np.log(len(COMMANDS)) + 1e-9
 
 
 def test_with_its_terminator_a_command_is_not_the_beginning_of_another(model):
@@ -150,17 +150,17 @@ def test_with_its_terminator_a_command_is_not_the_beginning_of_another(model):
 
 def test_the_prefix_is_the_one_that_was_judged_and_ends_with_the_label(model):
     prior = LanguagePrior(model, LanguageSettings(history=1))
-    (opinion,) = prior.score_actions([MOMENT])
-    np.testing.assert_array_equal(opinion.prefix_ids, prior.prefix(MOMENT))
-    assert model.decode(opinion.prefix_ids).endswith("Action:")
-    assert "take knife" in model.decode(opinion.prefix_ids)
-    assert "> up" not in model.decode(opinion.prefix_ids)
+    (prior_output,) = prior.score_actions([MOMENT])
+    np.testing.assert_array_equal(prior_output.prefix_ids, prior.prefix(MOMENT))
+    assert model.decode(prior_output.prefix_ids).endswith("Action:")
+    assert "take knife" in model.decode(prior_output.prefix_ids)
+    assert "> up" not in model.decode(prior_output.prefix_ids)
 
 
 def test_an_injected_prior_is_the_softmax_of_the_scores(model):
-    (opinion,) = LanguagePrior(model, LanguageSettings()).score_actions([MOMENT])
-    mixed = mix_prior(np.full(4, 0.25), opinion.scores, PriorSettings(mode="replace"))
-    np.testing.assert_array_equal(mixed, softmax(opinion.scores))
+    (prior_output,) = LanguagePrior(model, LanguageSettings()).score_actions([MOMENT])
+    mixed = mix_prior(np.full(4, 0.25), prior_output.scores, PriorSettings(mode="replace"))
+    np.testing.assert_array_equal(mixed, softmax(prior_output.scores))
 
 
 def test_scores_are_remembered_until_the_weights_change(model):
@@ -183,22 +183,22 @@ def test_scores_are_remembered_until_the_weights_change(model):
 
 
 def test_a_state_without_commands_has_an_opinion_about_nothing(model):
-    (opinion,) = LanguagePrior(model, LanguageSettings()).score_actions(
+    (prior_output,) = LanguagePrior(model, LanguageSettings()).score_actions(
         [PriorInput("The end.", "", ())]
     )
-    assert opinion.scores.shape == (0,)
-    assert opinion.statistics["ok"] == 1.0
+    assert prior_output.scores.shape == (0,)
+    assert prior_output.statistics["ok"] == 1.0
 
 
 def test_thoughts_come_first_and_end_before_the_answer():
     model = ScriptedModel([" The lamp is useful.\nAction: take lamp"])
     prior = LanguagePrior(model, LanguageSettings(kind="reason"))
-    (opinion,) = prior.score_actions([MOMENT])
-    text = model.decode(opinion.prefix_ids)
+    (prior_output,) = prior.score_actions([MOMENT])
+    text = model.decode(prior_output.prefix_ids)
     assert text.endswith("Reasoning: The lamp is useful.\nAction:")
-    assert opinion.scores.shape == (4,)
-    decision = prior.decision(opinion.prefix_ids, COMMANDS, np.array([1, 2, 3, 4]), 2, 0.5)
-    np.testing.assert_array_equal(decision.prefix_ids, opinion.prefix_ids)
+    assert prior_output.scores.shape == (4,)
+    decision = prior.decision(prior_output.prefix_ids, COMMANDS, np.array([1, 2, 3, 4]), 2, 0.5)
+    np.testing.assert_array_equal(decision.prefix_ids, prior_output.prefix_ids)
     assert [list(each) for each in decision.candidates] == [
         list(each) for each in prior.candidates(COMMANDS)
     ]
@@ -238,10 +238,15 @@ def test_a_goal_beside_the_games_format_stays_in_the_prompt(goal, format_):
     ],
 )
 def test_a_stored_turn_knows_its_thought_and_its_format(reply, kept, well_formed):
-    model, moment = ScriptedModel([reply], template="chat"), PriorInput("A hall.", "", COMMANDS)
+    model, prior_input = (
+        ScriptedModel([reply], template="chat"),
+        PriorInput("A hall.", "", COMMANDS),
+    )
     prior = make_prior(model, LanguageSettings(kind="reason", max_new_tokens=20))
-    prefix = prior.score_actions([moment])[0].prefix_ids
-    decision = prior._mark_thought(prior.decision(prefix, COMMANDS, np.ones(4), 0, 0.0), moment)
+    prefix = prior.score_actions([prior_input])[0].prefix_ids
+    decision = prior._mark_thought(
+        prior.decision(prefix, COMMANDS, np.ones(4), 0, 0.0), prior_input
+    )
     assert model.decode(prefix[-decision.thought_tokens :]) == f"{kept}\nAction:"
     assert decision.well_formed == well_formed
 
@@ -272,8 +277,8 @@ def test_a_list_without_any_command_is_a_failure(text):
 
 def test_a_generated_ranking_is_an_opinion():
     prior = make_prior(ScriptedModel(["1. look\n2. go"]), LanguageSettings(kind="generate"))
-    (opinion,) = prior.score_actions([MOMENT])
-    np.testing.assert_allclose(softmax(opinion.scores), [1 / 3, 0, 0, 2 / 3], atol=1e-8)
+    (prior_output,) = prior.score_actions([MOMENT])
+    np.testing.assert_allclose(softmax(prior_output.scores), [1 / 3, 0, 0, 2 / 3], atol=1e-8)
 
 
 def test_a_list_to_imitate_names_the_most_visited():
@@ -300,8 +305,8 @@ class First(LanguagePrior):
 def test_a_prior_may_lie_in_a_file_of_its_own(tmp_path):
     (tmp_path / "first.py").write_text(FIRST)
     settings = LanguageSettings(kind=f"{tmp_path / 'first.py'}:First")
-    (opinion,) = make_prior(ScriptedModel(["-"]), settings).score_actions([MOMENT])
-    assert opinion.scores.tolist() == [0.0, -1.0, -2.0, -3.0]
+    (prior_output,) = make_prior(ScriptedModel(["-"]), settings).score_actions([MOMENT])
+    assert prior_output.scores.tolist() == [0.0, -1.0, -2.0, -3.0]
     with pytest.raises(ValueError, match=r"generate, rank, .* or path/file\.py:Name"):
         LanguageSettings(kind="scores")
 
@@ -317,34 +322,34 @@ def test_another_seed_is_tried_after_a_reply_that_cannot_be_read():
         return "no idea" if len(seeds) < 3 else "1. look"
 
     prior = make_prior(ScriptedModel(reply), LanguageSettings(kind="generate"))
-    (opinion,) = prior.score_actions([MOMENT])
-    assert opinion.scores is not None
-    assert opinion.statistics["retries"] == 2.0
+    (prior_output,) = prior.score_actions([MOMENT])
+    assert prior_output.scores is not None
+    assert prior_output.statistics["retries"] == 2.0
     assert len(set(seeds)) == 3
 
 
 def test_a_prior_that_never_answers_is_counted_and_leaves_the_world_model_alone():
     prior = make_prior(ScriptedModel(["no idea"]), LanguageSettings(kind="generate"))
-    opinions = prior.score_actions([MOMENT, MOMENT])
-    assert [each.scores for each in opinions] == [None, None]
-    assert all(each.statistics["ok"] == 0.0 for each in opinions)
-    assert all(each.statistics["retries"] == 2.0 for each in opinions)
+    prior_outputs = prior.score_actions([MOMENT, MOMENT])
+    assert [each.scores for each in prior_outputs] == [None, None]
+    assert all(each.statistics["ok"] == 0.0 for each in prior_outputs)
+    assert all(each.statistics["retries"] == 2.0 for each in prior_outputs)
     world = np.array([0.1, 0.2, 0.3, 0.4])
-    assert mix_prior(world, opinions[0].scores, PriorSettings()) is world
+    assert mix_prior(world, prior_outputs[0].scores, PriorSettings()) is world
 
 
 @pytest.mark.parametrize("settings", [{}, {"kind": "reason"}, {"kind": "generate"}])
 def test_a_broken_model_is_never_fatal(settings, caplog):
     prior = make_prior(Broken(["-"]), LanguageSettings(**settings))
-    (opinion,) = prior.score_actions([MOMENT])
-    assert opinion.scores is None
+    (prior_output,) = prior.score_actions([MOMENT])
+    assert prior_output.scores is None
     prior.score_actions([MOMENT])
     assert caplog.text.count("the server is gone") == 1
 
 
 def test_scores_that_are_no_numbers_are_a_failure():
-    (opinion,) = LanguagePrior(Nan(["-"]), LanguageSettings()).score_actions([MOMENT])
-    assert opinion.scores is None
+    (prior_output,) = LanguagePrior(Nan(["-"]), LanguageSettings()).score_actions([MOMENT])
+    assert prior_output.scores is None
 
 
 @pytest.mark.parametrize("settings", [{}, {"kind": "reason", "max_new_tokens": 40}])
@@ -364,16 +369,16 @@ def test_no_attempt_begins_after_the_time_is_up():
         return "no idea"
 
     prior = make_prior(ScriptedModel(reply), LanguageSettings(seconds=1e-9, kind="generate"))
-    (opinion,) = prior.score_actions([MOMENT])
-    assert opinion.scores is None
+    (prior_output,) = prior.score_actions([MOMENT])
+    assert prior_output.scores is None
     assert len(asked) == 1
 
 
 def test_what_is_generated_follows_from_the_moments_seed(model):
     prior = LanguagePrior(model, LanguageSettings(kind="reason", max_new_tokens=12))
     one, again, other = (
-        prior.score_actions([moment])[0].prefix_ids.tolist()
-        for moment in (MOMENT, MOMENT, PriorInput("A dark hall.", "", COMMANDS, seed=8))
+        prior.score_actions([prior_input])[0].prefix_ids.tolist()
+        for prior_input in (MOMENT, MOMENT, PriorInput("A dark hall.", "", COMMANDS, seed=8))
     )
     assert one == again
     assert one != other
@@ -384,5 +389,5 @@ def test_what_is_generated_follows_from_the_moments_seed(model):
 )
 def test_a_thought_that_its_length_ended_is_counted(said, cut):
     settings = LanguageSettings(kind="reason", max_new_tokens=10)
-    (opinion,) = LanguagePrior(ScriptedModel([said]), settings).score_actions([MOMENT])
-    assert opinion.statistics["cut"] == cut
+    (prior_output,) = LanguagePrior(ScriptedModel([said]), settings).score_actions([MOMENT])
+    assert prior_output.statistics["cut"] == cut

@@ -86,11 +86,11 @@ def decisions(model, *, seed: int = 0, count: int = 8) -> list[Decision]:
     made = []
     for number in range(count):
         observation, commands = STATES[number % len(STATES)]
-        moment = PriorInput(f"{observation} {number}", "", commands)
+        prior_input = PriorInput(f"{observation} {number}", "", commands)
         visits = random.integers(0, 9, len(commands)) + np.eye(len(commands))[0]
         played = int(random.integers(len(commands)))
         advantage = float(random.normal())
-        made.append(prior.decision(prior.prefix(moment), commands, visits, played, advantage))
+        made.append(prior.decision(prior.prefix(prior_input), commands, visits, played, advantage))
     return made
 
 
@@ -166,9 +166,9 @@ def test_the_learners_loss_is_that_of_the_prior_that_plays(folder, reduction, te
     expected, agreed = [], []
     for number, each in enumerate(lessons):
         observation, commands = STATES[number % len(STATES)]
-        (opinion,) = prior.score_actions([PriorInput(f"{observation} {number}", "", commands)])
+        (prior_output,) = prior.score_actions([PriorInput(f"{observation} {number}", "", commands)])
         shares = each.visits / each.visits.sum()
-        policy = softmax(opinion.scores, temperature)
+        policy = softmax(prior_output.scores, temperature)
         expected.append(-(shares * np.log(policy)).sum())
         agreed.append(each.visits[policy.argmax()] == each.visits.max())
     one = learner(model, reduction=reduction, temperature=temperature, rft_weight=0.0)
@@ -498,11 +498,11 @@ def test_a_resumed_learner_goes_on_bit_for_bit(folder, tmp_path, rank):
 def test_what_plays_plays_with_the_new_weights(folder):
     model = fresh(folder)
     prior = LanguagePrior(model, LanguageSettings())
-    moment = PriorInput(*STATES[0][:1], "", STATES[0][1])
-    before = prior.score_actions([moment])[0].scores
+    prior_input = PriorInput(*STATES[0][:1], "", STATES[0][1])
+    before = prior.score_actions([prior_input])[0].scores
     learner(model).learn(decisions(model))
     assert model.version == 1
-    assert np.abs(prior.score_actions([moment])[0].scores - before).max() > 1e-4
+    assert np.abs(prior.score_actions([prior_input])[0].scores - before).max() > 1e-4
 
 
 # Learning
@@ -547,8 +547,8 @@ def invented_lessons(seed: int, count: int) -> list[Lesson]:
         commands = (f"go {way}", f"take {thing}")
         if random.random() < 0.5:
             commands = commands[::-1]
-        moment = PriorInput(f"A place. You see a {thing} here.", "", commands)
-        lessons.append(Lesson(moment, commands.index(f"take {thing}")))
+        prior_input = PriorInput(f"A place. You see a {thing} here.", "", commands)
+        lessons.append(Lesson(prior_input, commands.index(f"take {thing}")))
     return lessons
 
 
@@ -590,10 +590,10 @@ def test_lessons_are_the_states_of_a_walkthrough_with_its_commands():
     pytest.importorskip("jericho")
     lessons = lessons_of("pz/Detective-v0", 6)
     assert len(lessons) >= 4
-    assert all(0 <= lesson.played < len(lesson.moment.commands) for lesson in lessons)
-    turns = [len(lesson.moment.history) for lesson in lessons]
+    assert all(0 <= lesson.played < len(lesson.prior_input.commands) for lesson in lessons)
+    turns = [len(lesson.prior_input.history) for lesson in lessons]
     assert turns == sorted(set(turns))
     first, last = lessons[0], lessons[-1]
-    played = last.moment.history[len(first.moment.history)]
-    assert played[0] == first.moment.observation
-    assert played[1] == first.moment.commands[first.played]
+    played = last.prior_input.history[len(first.prior_input.history)]
+    assert played[0] == first.prior_input.observation
+    assert played[1] == first.prior_input.commands[first.played]

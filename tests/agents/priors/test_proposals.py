@@ -315,9 +315,9 @@ def test_answers_that_follow_a_thought_count_by_how_often_they_were_sampled():
     env = Escape()
     observation, info = env.reset(seed=0)
     offer = proposer.complete_lists([Arrival(0, env, observation, info, None)])[0][OFFER]
-    moment = PriorInput(observation, info["instruction"], offer.commands, (), offer=offer)
-    [opinion] = prior.score_actions([moment])
-    shares = dict(zip(offer.commands, np.exp(opinion.scores), strict=True))
+    prior_input = PriorInput(observation, info["instruction"], offer.commands, (), offer=offer)
+    [prior_output] = prior.score_actions([prior_input])
+    shares = dict(zip(offer.commands, np.exp(prior_output.scores), strict=True))
     assert shares == pytest.approx({"sing": 0.75, "open safe": 0.25}, abs=0.03)
 
 

@@ -49,21 +49,21 @@ def distinct(requests):
 @pytest.mark.parametrize("kind", ["score", "reason", "own", "transcript", "rank"])
 def test_a_chat_api_ranks_the_commands_whatever_the_kind(kind):
     with ChatPrior(ranks) as server:
-        [opinion] = prior_of(server.spec, kind=kind).score_actions(MOMENTS[:1])
-    assert np.exp(opinion.scores) == pytest.approx([0.7 * 0.8 + 0.15, 0.7 * 0.2 + 0.15])
+        [prior_output] = prior_of(server.spec, kind=kind).score_actions(MOMENTS[:1])
+    assert np.exp(prior_output.scores) == pytest.approx([0.7 * 0.8 + 0.15, 0.7 * 0.2 + 0.15])
 
 
 def test_a_chat_api_with_the_kind_generate_keeps_its_linear_weights():
     with ChatPrior(ranks) as server:
-        [opinion] = prior_of(server.spec, kind="generate").score_actions(MOMENTS[:1])
-    assert np.exp(opinion.scores) == pytest.approx([2 / 3, 1 / 3])
+        [prior_output] = prior_of(server.spec, kind="generate").score_actions(MOMENTS[:1])
+    assert np.exp(prior_output.scores) == pytest.approx([2 / 3, 1 / 3])
 
 
 def test_the_kind_generate_asks_anew_in_each_run_and_with_its_seed():
     with ChatPrior(ranks) as server:
         for seed in (1, 1, 2):
-            moment = PriorInput("Room 0.", "", ("+", "-"), seed=seed)
-            prior_of(server.spec, kind="generate").score_actions([moment])
+            prior_input = PriorInput("Room 0.", "", ("+", "-"), seed=seed)
+            prior_of(server.spec, kind="generate").score_actions([prior_input])
     first, again, other = (body["seed"] for body in server.seen if "Room" in str(body))
     assert first == again != other
 

@@ -44,9 +44,9 @@ def test_proposals_from_training_keep_their_reply_and_cost_no_request(tmp_path):
 
 
 def test_a_favourite_is_noted_without_a_visit_and_a_long_reply_loses_its_middle():
-    moment = PriorInput("", "", tuple("abcdefgh"))
-    opinion = ActionScores(reply=f"first {'x' * 5000} last")
-    notes = describe_parts(moment, opinion, {"policy": np.arange(8) / 28}, [0])
+    prior_input = PriorInput("", "", tuple("abcdefgh"))
+    prior_output = ActionScores(reply=f"first {'x' * 5000} last")
+    notes = describe_parts(prior_input, prior_output, {"policy": np.arange(8) / 28}, [0])
     assert list(notes["policy"]) == ["a", "f", "g", "h"]
     assert notes["llm_reply"][:5] + notes["llm_reply"][-4:] == "firstlast"
     assert len(notes["llm_reply"]) == 800

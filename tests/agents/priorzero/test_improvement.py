@@ -169,8 +169,8 @@ def test_samples_keep_their_thoughts_and_the_greedy_reply(tmp_path):
     with start(recommended(env=COUNTDOWN, steps=1, wm_llm_ratio=1), tmp_path) as trainer:
         take_steps(trainer)
     segment, prior = trainer.latent.replay.segments[0], trainer.prior
-    moment = ReplayView(trainer.latent.replay, trainer.latent.texts).moment(segment, 0, 0)
-    [greedy] = prior.model.generate([replace(prior._request_proposal(moment), temperature=0)])
+    prior_input = ReplayView(trainer.latent.replay, trainer.latent.texts).prior_input(segment, 0, 0)
+    [greedy] = prior.model.generate([replace(prior._request_proposal(prior_input), temperature=0)])
     record = segment.searches[0]
     assert record.reply_ids[: record.reply_lengths[0]].tolist() == greedy.token_ids.tolist()
     assert len(greedy.text) > 2 * len(trainer.latent.texts.string(segment.lists[0][0]))
@@ -230,8 +230,8 @@ def test_api_model_trains_on_a_local_encoder(tmp_path, env, encoder):
 
 
 def test_ppo_pays_the_return_and_counts_its_tries(tmp_path, monkeypatch):
-    def walk(self, moment):
-        target, current = map(int, re.findall(r"-?\d+", moment.observation))
+    def walk(self, prior_input):
+        target, current = map(int, re.findall(r"-?\d+", prior_input.observation))
         return "+" if current < target else "-"
 
     monkeypatch.setattr(Trials, "_choose_greedily", walk)
@@ -270,7 +270,7 @@ def test_cut_samples_are_named_and_make_no_list(tmp_path, caplog):
         take_steps(trainer)
     assert "100% of all were cut. Raise language.max_new_tokens" in caplog.text
     view = ReplayView(trainer.latent.replay, trainer.latent.texts)
-    assert view.moment(trainer.latent.replay.segments[0], 0, 0).commands == ()
+    assert view.prior_input(trainer.latent.replay.segments[0], 0, 0).commands == ()
 
 
 def test_start_from_a_run_on_ngrams_warns(tmp_path, caplog):

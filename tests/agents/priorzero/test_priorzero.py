@@ -23,7 +23,7 @@ from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
-from pz_agents.search.mcts import Planner, mix_prior
+from pz_agents.search.mcts import Mcts, mix_prior
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
@@ -145,7 +145,7 @@ def positions_of(actor):
 def test_the_searched_root_prior_is_the_mix_to_the_last_bit(guide, monkeypatch, mode):
     actor, _, given = actor_of(guide, explore=False, root={"mode": mode})
     worlds, searched = [], []
-    roots, search = Imagination.roots, Planner.search
+    roots, search = Imagination.roots, Mcts.search
 
     def seen_roots(self, *arguments):
         found = roots(self, *arguments)
@@ -157,11 +157,11 @@ def test_the_searched_root_prior_is_the_mix_to_the_last_bit(guide, monkeypatch, 
         return search(self, given_roots, *arguments)
 
     monkeypatch.setattr(Imagination, "roots", seen_roots)
-    monkeypatch.setattr(Planner, "search", seen_search)
+    monkeypatch.setattr(Mcts, "search", seen_search)
     positions = positions_of(actor)
     actor.choose(positions, [np.random.default_rng(n) for n in range(2)])
     prior = LanguagePrior(load_model(str(guide)), given.language)
-    said = prior.score_actions([each.moment for each in positions])
+    said = prior.score_actions([each.prior_input for each in positions])
     mixed = [mix_prior(w, o.scores, given.root) for w, o in zip(worlds, said, strict=True)]
     assert np.array_equal(searched[0], np.concatenate(mixed))
     assert not np.array_equal(mixed[0], worlds[0])
@@ -184,10 +184,10 @@ def test_the_language_model_sees_what_happened_and_what_it_gained(guide):
     right = COMMANDS[House.right[0]]
     after, _, _, _, info = env.step(right)
     second = actor.position(0, after, info, texts.intern(right))
-    assert first.moment.history == ()
-    assert second.moment.history == ((observation, right, 1.0),)
-    assert second.moment.observation == "You are in the hall."
-    assert actor.position(0, observation, info, None).moment.history == ()
+    assert first.prior_input.history == ()
+    assert second.prior_input.history == ((observation, right, 1.0),)
+    assert second.prior_input.observation == "You are in the hall."
+    assert actor.position(0, observation, info, None).prior_input.history == ()
 
 
 @pytest.mark.sweep_all_but("parallel")

@@ -17,7 +17,7 @@ from pz_agents.errors import ModelError
 from pz_agents.search.mcts import (
     Expansion,
     Leaves,
-    Planner,
+    Mcts,
     Roots,
     SearchSettings,
     halving_table,
@@ -108,10 +108,10 @@ class Node:
 class Reference:
     """Searches one root by the formulas of the documentation."""
 
-    def __init__(self, root, prior, settings, stream=0, perturbed=None):
+    def __init__(self, root, prior, settings, rng=0, perturbed=None):
         self.root = Node(root, list(prior), root.value, 1)
         self.settings = settings
-        self.stream = stream
+        self.rng = rng
         self.perturbed = perturbed
         self.low = self.high = root.value
         if root.count:
@@ -168,8 +168,8 @@ class Reference:
         return ties[self.draw() % len(ties)]
 
     def draw(self):
-        self.stream = (self.stream + 0x9E3779B97F4A7C15) & MASK
-        bits = self.stream
+        self.rng = (self.rng + 0x9E3779B97F4A7C15) & MASK
+        bits = self.rng
         bits = ((bits ^ (bits >> 30)) * 0xBF58476D1CE4E5B9) & MASK
         bits = ((bits ^ (bits >> 27)) * 0x94D049BB133111EB) & MASK
         return (bits ^ (bits >> 31)) >> 33
@@ -202,10 +202,10 @@ class Reference:
         return int(np.argmax(policy - np.array(visits) / node.visits))
 
 
-def search(settings, roots, priors, streams=None):
-    planner = Planner(settings)
-    model = Process(roots, planner.nodes_per_tree)
-    return planner.search(Roots.join(priors, [root.value for root in roots]), model, streams)
+def search(settings, roots, priors, rngs=None):
+    mcts = Mcts(settings)
+    model = Process(roots, mcts.nodes_per_tree)
+    return mcts.search(Roots.join(priors, [root.value for root in roots]), model, rngs)
 
 
 def random_roots(number, widest, seed):
@@ -229,16 +229,16 @@ def test_visits_agree_with_a_plain_python_tree(rule, number, widest, simulations
     settings = simple(rule=rule, simulations=simulations, considered=8)
     roots = random_roots(number, widest, seed=simulations)
     priors = [softmax(root.logits) for root in roots]
-    streams = [generator("stream", i) for i in range(number)]
-    result = search(settings, roots, priors, streams)
+    rngs = [generator("stream", i) for i in range(number)]
+    result = search(settings, roots, priors, rngs)
     assert result.visits.sum() == simulations * sum(root.count > 0 for root in roots)
     for index, (root, prior) in enumerate(zip(roots, priors, strict=True)):
-        stream = generator("stream", index)
+        rng = generator("stream", index)
         first, perturbed = 0, None
         if rule == "lightzero":
-            first = int(stream.integers(2**63))
+            first = int(rng.integers(2**63))
         if rule == "gumbel":
-            perturbed = np.log(prior) + stream.gumbel(size=root.count)
+            perturbed = np.log(prior) + rng.gumbel(size=root.count)
         reference = Reference(root, prior, settings, first, perturbed)
         assert result.visits[result.at(index)].tolist() == reference.visits(), index
         mean = reference.root.value_sum / reference.root.visits
@@ -276,19 +276,19 @@ def test_visits_agree_with_mctx(rule, simulations):
     golden = json.loads(MCTX.read_text("utf-8"))
     tables = golden["process"]
     lists = [np.flatnonzero(allowed) for allowed in tables["root_allowed"]]
-    planner = Planner(
+    mcts = Mcts(
         SearchSettings(
             rule=rule, simulations=simulations, value_floor=golden["floor"],
             considered=golden["considered"], c_base=golden["c_base"],
         )
     )  # fmt: skip
-    model = Table(tables, lists, planner.nodes_per_tree)
+    model = Table(tables, lists, mcts.nodes_per_tree)
     priors = [
         softmax(np.array(row)[listed])
         for row, listed in zip(tables["root_logits"], lists, strict=True)
     ]
     values = model.tables["values"][tables["root_states"]] * (rule == "gumbel")
-    result = planner.search(Roots.join(priors, values), model)
+    result = mcts.search(Roots.join(priors, values), model)
     expected = golden["visits"][f"{rule}-{simulations}"]
     for root, (listed, visits) in enumerate(zip(lists, expected, strict=True)):
         assert result.visits[result.at(root)].tolist() == np.array(visits)[listed].tolist(), root
@@ -308,10 +308,10 @@ def test_a_root_does_not_depend_on_its_neighbours():
     roots = random_roots(30, 10, seed=5)
     priors = [softmax(root.logits) for root in roots]
     together = search(simple(), roots, priors)
-    planner = Planner(simple())
+    mcts = Mcts(simple())
     for index, (root, prior) in enumerate(zip(roots, priors, strict=True)):
-        model = Process([root], planner.nodes_per_tree)
-        alone = planner.search(Roots.join([prior], [root.value]), model)
+        model = Process([root], mcts.nodes_per_tree)
+        alone = mcts.search(Roots.join([prior], [root.value]), model)
         assert alone.visits.tolist() == together.visits[together.at(index)].tolist()
 
 
@@ -333,8 +333,8 @@ def first_visits(rule, prior, repeats):
     root.count, rng = len(prior), generator("rewards")
     root.rewards, root.discounts = rng.normal(size=len(prior)), np.full(len(prior), 0.9)
     root.ends, root.seeds = root.discounts == 0, np.arange(1, len(prior) + 1)
-    streams = [generator("first", i) for i in range(repeats)]
-    result = search(settings, [root] * repeats, [prior] * repeats, streams)
+    rngs = [generator("first", i) for i in range(repeats)]
+    result = search(settings, [root] * repeats, [prior] * repeats, rngs)
     return result.visits.reshape(repeats, -1).argmax(1)
 
 
@@ -375,9 +375,9 @@ def test_a_terminal_step_is_not_asked_about_twice():
     root = State(11, 1)
     root.count, root.rewards, root.discounts = 2, np.array([1.0, 0.0]), np.zeros(2)
     root.ends, root.seeds = np.array([True, True]), np.array([1, 2])
-    planner = Planner(simple())
-    model = Process([root], planner.nodes_per_tree)
-    result = planner.search(Roots.join([np.array([0.5, 0.5])], [0.0]), model)
+    mcts = Mcts(simple())
+    model = Process([root], mcts.nodes_per_tree)
+    result = mcts.search(Roots.join([np.array([0.5, 0.5])], [0.0]), model)
     assert model.asked == 2
     assert result.visits.sum() == 25
     assert result.q.tolist() == [1.0, 0.0]
@@ -405,22 +405,22 @@ class Ladder:
 
 @pytest.mark.parametrize("rule", ["puct", "lightzero"])
 def test_closed_nodes_are_visited_once_and_an_exhausted_tree_no_more(rule):
-    planner, model = Planner(simple(simulations=400, rule=rule)), Ladder(6)
+    mcts, model = Mcts(simple(simulations=400, rule=rule)), Ladder(6)
     roots = Roots.join([np.full(3, 1 / 3)], [0.0])
-    result = planner.search(roots, model, [generator(rule)])
+    result = mcts.search(roots, model, [generator(rule)])
     assert len(model.asked) == len(set(model.asked)) == 6 * 3
     assert result.visits.tolist() == [16.0, 1.0, 1.0]
     assert result.chosen[0] == 0
 
 
 def test_a_model_can_end_the_search():
-    planner, model = Planner(simple(simulations=400)), Ladder(6, stop=7)
-    result = planner.search(Roots.join([np.full(3, 1 / 3)], [0.0]), model)
+    mcts, model = Mcts(simple(simulations=400)), Ladder(6, stop=7)
+    result = mcts.search(Roots.join([np.full(3, 1 / 3)], [0.0]), model)
     assert result.simulations == result.visits.sum() == 7
 
 
 def test_lists_longer_than_any_seen_before_make_the_pools_grow():
-    planner = Planner(simple(simulations=5))
+    mcts = Mcts(simple(simulations=5))
     for count in (3, 5000, 20):
         root = State(20, 3)
         rng = generator("wide", count)
@@ -428,10 +428,10 @@ def test_lists_longer_than_any_seen_before_make_the_pools_grow():
         root.discounts, root.seeds = np.full(count, 0.9), rng.integers(1, 2**40, count)
         root.ends = np.zeros(count, bool)
         prior = rng.dirichlet(np.ones(count))
-        model = Process([root], planner.nodes_per_tree)
-        result = planner.search(Roots.join([prior], [0.0]), model)
+        model = Process([root], mcts.nodes_per_tree)
+        result = mcts.search(Roots.join([prior], [0.0]), model)
         root.value = 0.0
-        assert result.visits.tolist() == Reference(root, prior, planner.settings).visits()
+        assert result.visits.tolist() == Reference(root, prior, mcts.settings).visits()
 
 
 def test_broken_priors_and_answers_are_refused():
@@ -439,7 +439,7 @@ def test_broken_priors_and_answers_are_refused():
     with pytest.raises(ModelError, match="sum to 1"):
         search(simple(), [root], [np.full(root.count, 0.7)])
     with pytest.raises(ModelError, match="1 roots with 5 actions"):
-        Planner().search(Roots(np.ones(3) / 3, np.array([5]), np.zeros(1)), Process([root], 26))
+        Mcts().search(Roots(np.ones(3) / 3, np.array([5]), np.zeros(1)), Process([root], 26))
     with pytest.raises(ConfigError, match="one generator a root"):
         search(simple(rule="lightzero"), [root], [softmax(root.logits)])
 
@@ -458,11 +458,11 @@ def test_broken_priors_and_answers_are_refused():
 
     roots = Roots.join([softmax(root.logits)], [0.0])
     with pytest.raises(ModelError, match="not finite"):
-        Planner().search(roots, Diverged([root], 26))
+        Mcts().search(roots, Diverged([root], 26))
     with pytest.raises(ModelError, match="logits that is not finite"):
-        Planner(simple(simulations=200)).search(roots, Unsure([root], 201))
+        Mcts(simple(simulations=200)).search(roots, Unsure([root], 201))
     with pytest.raises(ModelError, match="asked about 1 leaves"):
-        Planner().search(roots, Short([root], 26))
+        Mcts().search(roots, Short([root], 26))
 
 
 def test_sequential_halving_gives_mctxs_table():
@@ -488,10 +488,10 @@ def test_gumbels_root_action_and_policy_improve_on_the_prior_in_a_bandit():
     rng = generator("bandit")
     means, priors = rng.normal(size=(400, 10)), rng.dirichlet(np.ones(10), 400)
     expected = (priors * means).sum(1)
-    planner = Planner(simple(rule="gumbel", simulations=4, considered=4))
-    streams = [generator("gumbel", i) for i in range(400)]
+    mcts = Mcts(simple(rule="gumbel", simulations=4, considered=4))
+    rngs = [generator("gumbel", i) for i in range(400)]
     roots = Roots(priors.ravel(), np.full(400, 10), expected)
-    result = planner.search(roots, Bandit(means), streams)
+    result = mcts.search(roots, Bandit(means), rngs)
     gained = means[np.arange(400), result.chosen] - expected
     assert gained.mean() - 4 * gained.std() / math.sqrt(400) > 0
     improved = (result.policy.reshape(400, 10) * means).sum(1)
@@ -504,9 +504,9 @@ def test_more_simulations_find_a_better_arm():
     means, priors = rng.normal(size=(200, 12)), np.full((200, 12), 1 / 12)
     found = []
     for simulations in (2, 20, 400):
-        planner = Planner(simple(simulations=simulations))
+        mcts = Mcts(simple(simulations=simulations))
         roots = Roots(priors.ravel(), np.full(200, 12), np.zeros(200))
-        result = planner.search(roots, Bandit(means))
+        result = mcts.search(roots, Bandit(means))
         found.append(float(means[np.arange(200), result.chosen].mean()))
     assert found == sorted(found)
     assert found[-1] > means.max(1).mean() - 0.01
@@ -515,9 +515,9 @@ def test_more_simulations_find_a_better_arm():
 def test_time_that_is_over_leaves_the_priors_favourite():
     root = State(3, 5)
     prior = softmax(root.logits)
-    planner = Planner(simple(), seconds=1e-9)
-    model = Process([root], planner.nodes_per_tree)
-    result = planner.search(Roots.join([prior], [root.value]), model)
+    mcts = Mcts(simple(), seconds=1e-9)
+    model = Process([root], mcts.nodes_per_tree)
+    result = mcts.search(Roots.join([prior], [root.value]), model)
     assert result.simulations == 0
     assert result.chosen[0] == prior.argmax()
     assert result.policy.tolist() == prior.tolist()
@@ -545,13 +545,13 @@ def test_the_visit_policy_sharpens_with_lower_temperature():
 def test_the_best_line_follows_the_most_visited_actions_of_its_own_tree():
     states = [state for seed in range(1, 30) if (state := State(seed, 4)).count][:6]
     priors = [softmax(state.logits) for state in states]
-    planner = Planner(SearchSettings(simulations=20))
+    mcts = Mcts(SearchSettings(simulations=20))
     roots = Roots.join(priors, [state.value for state in states])
-    result = planner.search(roots, Process(states, planner.nodes_per_tree))
+    result = mcts.search(roots, Process(states, mcts.nodes_per_tree))
     lengths = []
     for tree, first in enumerate(result.chosen.tolist()):
-        node = Reference(states[tree], priors[tree], planner.settings).root
-        line = [action for _, action in planner.best_line(tree, first)]
+        node = Reference(states[tree], priors[tree], mcts.settings).root
+        line = [action for _, action in mcts.best_line(tree, first)]
         assert line[0] == first
         node = node.children[first][2]
         for action in line[1:]:

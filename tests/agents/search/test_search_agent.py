@@ -14,7 +14,7 @@ from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import Episode, Turn, check_agent
 from pz_agents.search.agent import MctsAgent, SimulatorModel
 from pz_agents.search.mcts import (
-    Planner,
+    Mcts,
     PriorSettings,
     SearchSettings,
     add_noise,
@@ -169,7 +169,7 @@ def test_statistics_of_a_root_are_what_their_names_say():
 def searched(env, simulations, **kwargs):
     """Search from where ``env`` is; return the model and the result."""
     model = SimulatorModel(env, generator("s"), **kwargs)
-    return model, Planner(SearchSettings(simulations=simulations)).search(model.roots(), model)
+    return model, Mcts(SearchSettings(simulations=simulations)).search(model.roots(), model)
 
 
 def test_the_simulator_finds_the_way_to_the_score_and_its_value():
@@ -204,8 +204,8 @@ def test_circles_are_closed_and_no_step_is_taken_twice():
     assert model.taken < 60
     assert result.visits.sum() == model.taken
     known, again = model.root, SimulatorModel(env, generator("s"), root=model.root)
-    planner = Planner(SearchSettings(simulations=5_000))
-    repeated = planner.search(again.roots(), again)
+    mcts = Mcts(SearchSettings(simulations=5_000))
+    repeated = mcts.search(again.roots(), again)
     assert again.root is known
     assert again.taken == 0
     assert repeated.visits.sum() == result.visits.sum()
@@ -218,7 +218,7 @@ def test_steps_bound_the_search_and_not_what_is_known():
     assert model.taken == result.visits.sum() == 7
     env.restore(model.root.saved)
     again = SimulatorModel(env, generator("s"), steps=7, root=model.root)
-    result = Planner(SearchSettings(simulations=100)).search(again.roots(), again)
+    result = Mcts(SearchSettings(simulations=100)).search(again.roots(), again)
     assert again.taken == 7
     assert 7 < result.visits.sum() <= 14
 

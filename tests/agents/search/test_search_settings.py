@@ -5,7 +5,7 @@ import pytest
 
 from pz_agents.search.mcts import (
     Expansion,
-    Planner,
+    Mcts,
     PriorSettings,
     Roots,
     SearchSettings,
@@ -22,8 +22,8 @@ class DeadEnds:
 
 def search(seed=0, **settings):
     roots = Roots.join([np.array([0.3, 0.4, 0.3])], [0.0])
-    planner = Planner(SearchSettings(**settings))
-    return planner.search(roots, DeadEnds(), [np.random.default_rng(seed)])
+    mcts = Mcts(SearchSettings(**settings))
+    return mcts.search(roots, DeadEnds(), [np.random.default_rng(seed)])
 
 
 def test_gumbel_scale_0_leaves_no_noise():

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import torch
 
-from pz_agents.search.mcts import Leaves, Planner, SearchSettings
+from pz_agents.search.mcts import Leaves, Mcts, SearchSettings
 from pz_agents.worldmodel import kernels
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.learner import (
@@ -205,10 +205,10 @@ def test_another_tree_or_an_old_search_leaves_no_trace():
         imagined = Imagination(world, texts, slots=3, nodes_per_tree=26, dtype=torch.float32)
         if warm:
             imagined.observe([0, 2], [there, there], [None, None])
-            Planner(SearchSettings()).search(imagined.roots([0, 2], [commands] * 2)[0], imagined)
+            Mcts(SearchSettings()).search(imagined.roots([0, 2], [commands] * 2)[0], imagined)
             imagined.forget([0])
         imagined.observe(slots, [here] * len(slots), [None] * len(slots))
-        found = Planner(SearchSettings()).search(
+        found = Mcts(SearchSettings()).search(
             imagined.roots(slots, [commands] * len(slots))[0], imagined
         )
         return found.visits[: len(commands)]
@@ -228,7 +228,7 @@ def search_rooms(world, rooms, dtype=None):
     for before in (None, commands[0]):
         imagined.observe(slots, [texts.intern(f"room {n}") for n in rooms], [before] * len(rooms))
     roots, _ = imagined.roots(slots, [commands] * len(rooms))
-    result = Planner(SearchSettings()).search(roots, imagined)
+    result = Mcts(SearchSettings()).search(roots, imagined)
     return np.c_[result.prior.reshape(-1, 5), result.visits.reshape(-1, 5), result.values]
 
 
@@ -685,10 +685,10 @@ def test_the_search_learns_that_a_death_is_worth_nothing(mended, relation, value
     learner, random = WorldModelLearner(world, settings), np.random.default_rng(seed)
     for _ in range(150):
         learner.learn(replay, random)
-    planner = Planner(SearchSettings(simulations=4, rule="gumbel"))
-    imagination = Imagination(world, texts, slots=1, nodes_per_tree=planner.nodes_per_tree)
+    mcts = Mcts(SearchSettings(simulations=4, rule="gumbel"))
+    imagination = Imagination(world, texts, slots=1, nodes_per_tree=mcts.nodes_per_tree)
     imagination.observe([0], [room], [None])
     roots, _ = imagination.roots([0], [(dig, jump)])
-    digging, jumping = planner.search(roots, imagination).q
+    digging, jumping = mcts.search(roots, imagination).q
     expect(digging, ">", 8.0)
     expect(abs(jumping), relation, value)

@@ -113,7 +113,7 @@ def test_planner_sets_the_teaching_budget(given, steps, stops_early):
 
 def test_fair_trial_plays_repeats_last():
     states = [SimpleNamespace(instruction="", observation=text) for text in "aabac"]
-    played = [Played((SimpleNamespace(moment=state),)) for state in states]
+    played = [Played((SimpleNamespace(prior_input=state),)) for state in states]
     assert list(map(played.index, put_repeats_last(played))) == [0, 2, 4, 1, 3]
 
 

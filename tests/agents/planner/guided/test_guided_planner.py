@@ -30,11 +30,11 @@ class Knowing:
         pass
 
     def score_actions(self, moments):
-        def score(moment):
-            good = ("open door", f"take {moment.instruction[6:-1]}")
-            return 9.0 * np.array([command in good for command in moment.commands])
+        def score(prior_input):
+            good = ("open door", f"take {prior_input.instruction[6:-1]}")
+            return 9.0 * np.array([command in good for command in prior_input.commands])
 
-        return [ActionScores(score(moment)) for moment in moments]
+        return [ActionScores(score(prior_input)) for prior_input in moments]
 
 
 def wins(agent):

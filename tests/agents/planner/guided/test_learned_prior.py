@@ -122,10 +122,10 @@ def test_the_head_reads_the_list_beside_a_command(cache):
     rain, sun = ("stay", "leave", "watch rain"), ("stay", "leave", "watch sun")
     played = [episode(rain, "stay", 1), episode(sun, "leave", 1), *[episode(sun, "stay", 0)] * 3]
     prior = LearnedPrior(LanguageSettings(model="tiny", kind="learned"))
-    moments = [PriorInput("", "", listed) for listed in (rain, sun)]
-    assert not np.ptp(prior.score_actions(moments)[0].scores)
+    prior_inputs = [PriorInput("", "", listed) for listed in (rain, sun)]
+    assert not np.ptp(prior.score_actions(prior_inputs)[0].scores)
     prior.learn(played, [""] * 5, np.random.default_rng(0))
-    assert [answer.scores.argmax() for answer in prior.score_actions(moments)] == [0, 1]
+    assert [answer.scores.argmax() for answer in prior.score_actions(prior_inputs)] == [0, 1]
 
 
 def test_a_sooner_win_has_the_higher_return():

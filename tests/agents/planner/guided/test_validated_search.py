@@ -46,7 +46,7 @@ class Helpful(LanguagePrior):
     nats = 20.0
 
     def score_actions(self, moments):
-        signs = (moment.history[0][0] for moment in moments)
+        signs = (prior_input.history[0][0] for prior_input in moments)
         return [ActionScores(self.nats * np.array([s in sign for s in SIDES])) for sign in signs]
 
 
@@ -82,11 +82,11 @@ def test_head_reads_the_observation_and_earlier_turns(turns_ago, tmp_path):
     for seed in range(3):
         prior.learn(played, ["Go."] * 2, np.random.default_rng(seed))
     known = set(prior._encode.vectors)
-    moments = [
+    prior_inputs = [
         PriorInput(now, "Go.", SIDES, tuple((seen, "walk", 0.0) for seen in past))
         for *past, now in map(texts, SIDES)
     ]
-    assert [answer.scores.argmax() for answer in prior.score_actions(moments)] == [0, 1]
+    assert [answer.scores.argmax() for answer in prior.score_actions(prior_inputs)] == [0, 1]
     assert set(prior._encode.vectors) == known  # a lesson has the text of its turn
     prior.score_actions([PriorInput("Elsewhere.", "Go.", SIDES)])
     prior.clear_caches()

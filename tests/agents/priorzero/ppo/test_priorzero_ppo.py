@@ -270,13 +270,13 @@ def test_a_reply_ends_with_its_first_stop_and_keeps_its_ids_and_log_probs():
 def test_the_prior_scores_answers_behind_the_prompt_that_is_trained(micro):
     model = load_model(str(micro))
     prior = AnswerPrior(model, settings(prompt_max_len=70, generate_max_len=8))
-    moment = PriorInput("A hall.", "", LIST)
-    text, _ = prior.prompt(moment)
-    assert model.decode(prior.prefix(moment)) == f"{text} </think> <answer>"
+    prior_input = PriorInput("A hall.", "", LIST)
+    text, _ = prior.prompt(prior_input)
+    assert model.decode(prior.prefix(prior_input)) == f"{text} </think> <answer>"
     assert [model.decode(each) for each in prior.candidates(LIST)][2] == " 3 </answer>"
-    (opinion,) = prior.score_actions([moment])
-    wanted = model.score(prior.prefix(moment), prior.candidates(LIST))
-    assert np.allclose(opinion.scores, [each.mean() for each in wanted])
+    (prior_output,) = prior.score_actions([prior_input])
+    wanted = model.score(prior.prefix(prior_input), prior.candidates(LIST))
+    assert np.allclose(prior_output.scores, [each.mean() for each in wanted])
 
 
 # Rewards.
