@@ -65,7 +65,7 @@ TRAINER_PLACES: Mapping[str, str] = {
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
     "priorzero-ppo": "pz_agents.priorzero.ppo.trainer:PpoTrainer",
     "planner": "pz_agents.planner.trainer:PlannerTrainer",
-    "priorzero-planner": "pz_agents.planner.guided.trainer:TextTrainer",
+    "priorzero-planner": "pz_agents.planner.trainer:GuidedPlannerTrainer",
     "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
     "graph": "pz_agents.go_explore.trainer:GraphTrainer",
     LEARN: "pz_agents.experience.trainer:LearnTrainer",
@@ -86,9 +86,6 @@ LATENT_METHODS: Mapping[str, str] = {
 
 EXPLORER = "pz_agents.baselines.explore:Explorer"
 """The baseline that finds the episodes from which a bundled prior learns."""
-
-LEARNED_PRIOR = "pz_agents.planner.guided.learned_prior:LearnedPrior"
-"""The prior of `language.kind=learned`. Importing it imports the planner."""
 
 
 def select_trainer(given: Mapping[str, Any], *, has_prior: bool = False) -> dict[str, Any]:

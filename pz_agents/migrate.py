@@ -56,7 +56,7 @@ _NO_OVERLONG_LIMIT = 1_000_000_000
 
 _MOVED_MODULES = {
     # As 0.8.0 had them.
-    "latent.agent": "unizero.trained_agent",
+    "latent.agent": "unizero.agent",
     "latent.delay": "unizero.delay",
     "latent.memory": "unizero.memory",
     "latent.method": "unizero.base_method",
@@ -149,7 +149,7 @@ _MOVED_MODULES = {
     "priorzero.targets": "priors.training.targets",
     "priorzero.text.encoder": "priors.encoder",
     "priorzero.text.fine_tuning": "planner.guided.fine_tuning",
-    "priorzero.text.from_rewards": "planner.guided.from_rewards",
+    "priorzero.text.from_rewards": "planner.guided.actor",
     "priorzero.text.hindsight": "planner.distill.hindsight",
     "priorzero.text.imitation": "planner.distill.imitation",
     "priorzero.text.learned_prior": "planner.guided.learned_prior",
@@ -163,16 +163,17 @@ _MOVED_MODULES = {
     "priorzero.text.situation_prior": "planner.guided.situation_prior",
     "priorzero.text.student": "planner.distill.student",
     "priorzero.text.teaching": "planner.distill.settings",
-    "priorzero.text.trainer": "planner.guided.trainer",
+    "priorzero.text.trainer": "planner.trainer",
     "priorzero.text.trial": "planner.distill.trial",
     "priorzero.text.validated_search": "planner.guided.validated_search",
-    "priorzero.text.with_model": "planner.guided.with_model",
+    "priorzero.text.with_model": "planner.agent",
     "unizero.improve": "priorzero.heads",
     "unizero.improve.actor": "priorzero.heads.actor",
     "unizero.improve.features": "priorzero.heads.features",
     "unizero.improve.heads": "priorzero.heads.heads",
     "unizero.improve.method": "priorzero.heads.method",
     "unizero.improve.regression": "priorzero.heads.regression",
+    "unizero.trained_agent": "unizero.agent",
 }
 """The modules of ``pz_agents`` that stored settings and pickles may name, and their names today.
 
@@ -180,6 +181,12 @@ No module may take one of the old names again."""
 
 _MOVED_NAMES = {
     "search.mcts:Planner": "search.mcts:Mcts",
+    "unizero.trained_agent:TrainedAgent": "unizero.agent:LatentAgent",
+    "unizero.agent:UniZeroAgent": "unizero.agent:LatentAgent",
+    "priorzero.agent:PriorZeroAgent": "unizero.agent:LatentAgent",
+    "priorzero.text.on_planner:GuidedPlannerAgent": "planner.agent:PlannerAgent",
+    "priorzero.text.from_rewards:WarmPlannerAgent": "planner.agent:PlannerAgent",
+    "priorzero.text.with_model:TaughtPlannerAgent": "planner.agent:PlannerAgent",
     "priorzero.settings:LanguageLearnerSettings": (
         "priors.training.settings:LanguageLearnerSettings"
     ),
@@ -321,6 +328,42 @@ def upgrade_class_name(module: str, name: str) -> tuple[str, str]:
     if moved := _MOVED_NAMES.get(f"{module.removeprefix('pz_agents.')}:{owner}"):
         module, _, owner = f"pz_agents.{moved}".partition(":")
     return upgrade_module_name(module), owner + dot + attribute
+
+
+def upgrade_latent_agent(
+    saved: Mapping[str, Any], make_guide: Callable[..., Any]
+) -> dict[str, Any]:
+    """Return the attributes of a pickled agent with a latent model. 0.14.0 had no ``Guide``.
+
+    ``make_guide`` takes the arguments of that class.
+    """
+    if "_alone" not in saved:
+        return dict(saved)
+    values = dict(saved)
+    prior, writer = values.pop("_prior"), values.pop("_writer", None)
+    guide = None
+    if "_run" in values and (writer or prior):
+        guide = make_guide(values.pop("_run"), writer or prior, proposed=values.pop("_memory"))
+    mode = "llm" if values.pop("_alone") else "both" if prior else "wm"
+    return values | {"_mode": mode, "_guide": guide, "_actors": {}}
+
+
+def upgrade_planner_agent(
+    saved: Mapping[str, Any], make_warm_prior: Callable[[Any], Any]
+) -> dict[str, Any]:
+    """Return the attributes of a pickled planner's agent. In 0.14.0 each prior had its own.
+
+    ``make_warm_prior`` takes a warm start's policy.
+    """
+    if "_mode" not in saved:
+        return dict(saved)
+    values = dict(saved)
+    is_alone, warm_policy = values.pop("_mode") != "both", values.pop("_warm_policy", None)
+    prior = next(filter(None, map(values.get, ("_model_prior", "text_prior", "_prior"))), None)
+    if prior is None and warm_policy is not None:
+        prior = make_warm_prior(warm_policy)
+        is_alone |= warm_policy.plays_alone and not values["_must_search"]
+    return values | {"_prior": prior, "_is_alone": is_alone}
 
 
 def upgrade_updater_state(

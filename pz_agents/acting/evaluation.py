@@ -5,13 +5,12 @@ each alone. With several games these are means, and each game also has metrics u
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from pz_agents.acting.actor import Mode
-from pz_agents.acting.collector import PARTIAL_LISTS, Collector, MakeActor, mean, shows_score
-from pz_agents.acting.root_prior import RootPrior
+from pz_agents.acting.actor import BaseActor, Mode
+from pz_agents.acting.collector import PARTIAL_LISTS, Collector, mean, shows_score
 from pz_agents.rollout.failures import count_failed_as_worst, select_scored
 from pz_agents.training.user_functions import call_metrics
 from pz_agents.types import Trajectory, drop_untold, reached_limit
@@ -23,41 +22,26 @@ _FEWER = ("reward_mean", "score", "success")
 
 def evaluate(
     games: Sequence[Collector],
-    make_actor: MakeActor,
-    prior: RootPrior | None,
+    build_actor: Callable[[Mode, Collector], BaseActor],
+    modes: Sequence[Mode] = ("both",),
     *,
-    mixed: bool,
     eval_metrics: str,
-    lone_prior: RootPrior | None = None,
-    needs_prior: bool = False,
 ) -> tuple[dict[str, float], float]:
-    """Play every game in every mode; ``mixed``: the search that is trained asks the prior.
+    """Play every game in each of ``modes``. The first is the one that counts.
 
-    ``eval_metrics`` names a function that also measures the episodes of the mode that counts.
-    ``lone_prior`` plays alone in place of ``prior``. A search that ``needs_prior`` does not.
+    ``eval_metrics`` names a function that also measures the episodes of that mode.
 
     Returns:
         What to log, and the score by which checkpoints are compared. A failed episode counts as
         nothing gained or, in a game of costs, as the worst one.
     """
-    modes: list[Mode] = ["wm"]
-    if prior is not None:
-        modes = ["both", "wm", "llm"] if mixed else ["wm", "llm"]
-        if needs_prior:
-            modes.remove("wm")
     metrics: dict[str, float] = {}
     score = 0.0
     for mode in modes:
-        is_first = mode == modes[0]  # the one that counts
+        is_first = mode == modes[0]
         rows, played = [], []
         for game in games:
-            actor = make_actor(
-                explore=False,
-                commands=game.commands,
-                prior={"wm": None, "both": prior, "llm": lone_prior or prior}[mode],
-                alone=mode == "llm",
-            )
-            episodes = game.evaluate(actor)
+            episodes = game.evaluate(build_actor(mode, game))
             played += episodes
             row = _held_out_metrics(episodes)
             rows.append(row)
@@ -72,7 +56,7 @@ def evaluate(
             merged = call_metrics(eval_metrics, played) | merged
         if is_first:
             metrics |= {f"{_PREFIX}{name}": value for name, value in merged.items()}
-        if prior is not None and mode != "both":
+        if mode != "both":
             metrics |= {
                 f"{_PREFIX}{mode}_{name}": merged[name] for name in _FEWER if name in merged
             }

@@ -193,8 +193,9 @@ class ActingTrainer(CollectingTrainer):
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play the held-out episodes."""
+        eval_metrics = self.settings.eval_metrics
         result = evaluate(
-            self.games, self._actor, None, mixed=False, eval_metrics=self.settings.eval_metrics
+            self.games, lambda *_: self._actor(explore=False), eval_metrics=eval_metrics
         )
         self._whole_texts = len(self.texts)
         return result

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.errors import EngineMissing
 from pz_agents.models.protocol import LanguageModel
+from pz_agents.priors.failures import MAX_FAILED_COLLECTIONS
 from pz_agents.priors.language import LanguagePrior, LanguageSettings, make_prior
 from pz_agents.training.settings import FleetSettings, RankSettings, TrainSettings
 from pz_envs.errors import ConfigError
@@ -22,6 +23,10 @@ class WithGuide(FleetSettings, RankSettings, _Run):
         language: LanguageSettings | None
         start_from: str
 
+        @property
+        def reads_hidden_states(self) -> bool:
+            """Whether the world model reads the language model's hidden states."""
+
     @property
     def prior_settings(self) -> LanguageSettings:
         """How the language model is asked, in runs that have one."""
@@ -36,6 +41,30 @@ class WithGuide(FleetSettings, RankSettings, _Run):
     def trains_language(self) -> bool:
         """Whether the language model learns at all."""
         raise NotImplementedError
+
+    @property
+    def searches_with_prior(self) -> bool:
+        """Whether the search asks the language model."""
+        return True
+
+    @property
+    def has_frozen_copy(self) -> bool:
+        """Whether the search asks `language.model`, and the run holds other weights beside it."""
+        return False
+
+    @property
+    def has_frozen_engines(self) -> bool:
+        """Whether engines keep their first weights: they only serve a frozen prior."""
+        return not self.trains_language
+
+    @property
+    def failure_limit(self) -> int | None:
+        """The collections in a row in which the prior may fail; None: any number."""
+        return MAX_FAILED_COLLECTIONS
+
+    def uses_own_prompt(self, *, is_trained: bool, alone: bool) -> bool:
+        """Return whether a stored run's model is asked as ``zeroshot`` asks it."""
+        return False
 
     def training(self) -> TrainSettings:
         """Return the settings of the language model's learner and engines."""

@@ -14,6 +14,7 @@ also lie in a file of its own, which ``language.kind`` names as ``path/file.py:N
 
 import hashlib
 import logging
+import sys
 import time
 from bisect import bisect_left
 from collections import Counter
@@ -27,6 +28,7 @@ from numpy.typing import NDArray
 
 from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.errors import EngineStartError, ModelError
+from pz_agents.models import open_model
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.openai import OpenAIModel
 from pz_agents.models.protocol import (
@@ -640,3 +642,9 @@ def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrio
         model, settings
     )
     return prior
+
+
+def load_own_prior(spec: str, model: LanguageModel | None = None) -> OwnPromptPrior:
+    """Return the prior that asks the model ``spec`` as it plays; ``model``: if it is loaded."""
+    settings = LanguageSettings(model=spec, kind="own", reduction="sum", history=sys.maxsize)
+    return OwnPromptPrior(model or open_model(spec), settings)

@@ -1,13 +1,11 @@
 """Trains PriorZero's language model on what the searches of the latent world model find."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.models.protocol import LanguageModel
-from pz_agents.priors.model_files import FOLDER
 from pz_agents.priors.training.engine_probe import EngineProbe
 from pz_agents.priors.training.loss import LanguageLearner
 from pz_agents.priors.training.replay_view import ReplayView
@@ -47,14 +45,14 @@ class SearchPriorTrainer(UpdatedPriorTrainer):
         memory: ReplayView,
         updates: int,
         world: WorldModelLearner,
-        random: np.random.Generator,
+        rng: np.random.Generator,
     ) -> list[Any]:
         """Draw the decisions of ``updates`` optimizer steps; for new tasks, by episodes."""
         if self.settings.learns_on_policy:
             return self._split_new_turns(memory, updates)
         settings = self._learner.options
         draw = memory.draw_episodes if self.settings.tasks else memory.draw
-        drawn = draw(updates * settings.batch, random)
+        drawn = draw(updates * settings.batch, rng)
         estimates = world if settings.critic == "world_model" else None
         return make_decisions(memory, drawn, self._writer, estimates, self._target)
 
@@ -79,15 +77,6 @@ class SearchPriorTrainer(UpdatedPriorTrainer):
                 ids = np.append(last.prefix_ids, last.candidates[last.played])
                 self._probe = EngineProbe(self._learner, ids, self.settings.engines)
         return {f"train/{name}": value for name, value in metrics.items()}
-
-    def save(self, folder: Path) -> None:
-        """Write what is trained into a checkpoint's folder."""
-        (folder / FOLDER).mkdir()
-        self._learner.save(folder / FOLDER)
-
-    def load(self, folder: Path) -> None:
-        """Go on from ``save``."""
-        self._learner.load(folder / FOLDER)
 
 
 def make_learners(

@@ -1,5 +1,6 @@
 """Decides which of PriorZero's two models learns in a step, and how many updates each takes."""
 
+import logging
 import math
 
 from pz_agents.priorzero.settings import GuidedSettings
@@ -9,6 +10,8 @@ _ROUNDING = 1e-6
 """Tolerance for rounding errors, in rollouts."""
 
 _FORECAST_STEPS = 20_000
+
+_logger = logging.getLogger(__name__)
 
 
 class PriorZeroSchedule(Schedule):
@@ -26,7 +29,8 @@ class PriorZeroSchedule(Schedule):
     _settings: GuidedSettings
 
     def __init__(self, settings: GuidedSettings) -> None:
-        super().__init__(settings)
+        super().__init__(settings, overlaps=settings.overlap)
+        self.is_parallel = settings.phase == "parallel"
         self.llm_owed, self.llm_stretch = 0.0, 0
         # The language model's updates for each of the world model's.
         self._odds = (1 - settings.wm_llm_ratio) / settings.wm_llm_ratio
@@ -43,6 +47,21 @@ class PriorZeroSchedule(Schedule):
         if self.stretch < settings.phase_updates:
             return True
         return self._at_once > 0 and self._whole_rollouts(self.llm_owed) == 0
+
+    @property
+    def example_turns(self) -> int:
+        """The newest turns from which the language model's examples are drawn; 0: all."""
+        settings = self._settings
+        is_on_policy = settings.tasks or settings.improves or self._is_online
+        return self.llm_turns if is_on_policy else 0
+
+    def warn_untrained(self) -> None:
+        """Warn at the end of a run whose language model never learned, if it was meant to."""
+        settings = self._settings
+        if settings.trains_language:
+            waits = " It waits until the search plays clearly better." if settings.tasks else ""
+            more = advise_more_updates(settings)
+            _logger.warning("the language model was not trained.%s %s", waits, more)
 
     def due(self, step: int) -> Updates:
         """Return the updates of ``step``, whose turns are counted already.

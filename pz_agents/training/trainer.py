@@ -1,7 +1,7 @@
 """The contract between a run and an algorithm: ``collect``, ``learn``, ``evaluate`` and ``save``.
 
 A trainer must have these four, and ``player`` unless a language model plays alone. Every other
-method has a default. To read one, open ``llm_rl/trainer.py`` or ``priorzero/trainer.py``.
+method has a default. To read one, open ``llm_rl/trainer.py`` or ``unizero/trainer.py``.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
 """What a run with a latent world model learns and stores, apart from any language model.
 
-The trainers of UniZero and PriorZero each hold one ``LatentLearner``. Its files in a checkpoint
-have the model, its target, the optimizer, the texts, the replay buffer and the run's counters.
+Its files in a checkpoint have the model, its target, the optimizer, the texts, the replay buffer
+and the run's counters.
 """
 
 import contextlib
@@ -17,9 +17,6 @@ from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import PARTIAL_LISTS, Collector, Played, mean
 from pz_agents.acting.policy_files import find_start
 from pz_agents.acting.reward_scales import RewardScales
-from pz_agents.acting.root_prior import RootPrior
-from pz_agents.planner.warm_start.actor import WarmPrior
-from pz_agents.planner.warm_start.policy import WarmPolicy
 from pz_agents.training._run_files import read_json, write_json, write_tensors
 from pz_agents.unizero.base_method import make_method
 from pz_agents.unizero.delay import DelayedBatches
@@ -42,12 +39,11 @@ _LOSSES = (
 
 
 class LatentLearner:
-    """Holds the world model and its replay buffer, trains it, and builds the actors that search it.
+    """Holds the world model and its replay buffer, and trains it.
 
     Args:
         schedule: counts the turns that enter the replay buffer, and is saved with it.
         is_resumed: ``load`` will be called, so nothing is taken from `start_from`.
-        warm_policy: the prior of every actor, in a run with a warm start.
         alter: changes a step's episodes before they are stored, for control experiments.
 
     Attributes:
@@ -62,12 +58,11 @@ class LatentLearner:
         schedule: Schedule,
         *,
         is_resumed: bool,
-        warm_policy: WarmPolicy | None = None,
         alter: Alter | None = None,
     ) -> None:
         torch.set_num_threads(settings.threads)
         self._settings, self._schedule = settings, schedule
-        self._warm_policy, self._alter = warm_policy, alter
+        self._alter = alter
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(derive_seed(settings.seed, "weights"))
             model, self.texts = make_world_model(settings)
@@ -138,25 +133,8 @@ class LatentLearner:
 
     def build_collecting_actor(self, env: str, **kwargs: Any) -> BaseActor:
         """Build the actor that plays the training episodes of the game ``env``."""
-        player = self.world.player
-        return self.method.collecting_actor(player, self.texts, env, **self._complete(kwargs))
-
-    def build_actor(self, **kwargs: Any) -> BaseActor:
-        """Build an evaluation's actor; it takes the arguments of ``LatentMethod.actor``."""
-        return self.method.actor(self.world.player, self.texts, **self._complete(kwargs))
-
-    def build_search(self, game: Collector, prior: RootPrior | None = None) -> BaseActor:
-        """Build an actor that searches ``game`` without exploring, and adds to no saved texts."""
-        texts = self.texts.blank()
-        commands = [texts.intern(self.texts.string(number)) for number in game.commands]
-        kwargs = {"explore": False, "commands": commands, "prior": prior}
-        return self.method.actor(self.world.player, texts, **self._complete(kwargs))
-
-    def _complete(self, kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Return an actor's arguments with its slots, and with the warm start as its prior."""
-        if self._warm_policy is not None:
-            kwargs = kwargs | {"prior": WarmPrior(self._warm_policy)}
-        return kwargs | {"slots": self._settings.slots}
+        player, slots = self.world.player, self._settings.slots
+        return self.method.collecting_actor(player, self.texts, env, slots=slots, **kwargs)
 
     def remember_order(self, games: Sequence[Collector]) -> None:
         """Note the texts and commands of whole steps: a resumed run must find the same order."""

@@ -22,18 +22,30 @@ class Schedule:
     Attributes:
         wm_turns, llm_turns: turns that each model has not learned from yet.
         stretch: the world model's updates in this phase.
+        overlaps: whether a step's episodes are played while the models learn.
+        is_parallel: whether the language model learns from the world model as the step found it.
     """
 
     _STORED: tuple[str, ...] = ("wm_turns", "llm_turns", "stretch")
 
-    def __init__(self, settings: LatentSettings) -> None:
-        self._settings = settings
+    is_parallel = False
+
+    def __init__(self, settings: LatentSettings, *, overlaps: bool = False) -> None:
+        self._settings, self.overlaps = settings, overlaps
         self.wm_turns = self.llm_turns = self.stretch = 0
 
     @property
     def collects(self) -> bool:
         """Whether the next step plays episodes."""
         return True
+
+    @property
+    def example_turns(self) -> int:
+        """The newest turns from which the language model's examples are drawn; 0: all."""
+        return 0
+
+    def warn_untrained(self) -> None:
+        """Warn at the end of a run whose language model never learned, if it was meant to."""
 
     def add_turns(self, turns: int) -> None:
         """Count turns that have entered the replay."""

@@ -1,13 +1,17 @@
 """Files of earlier formats are read as today's; see each package's ``migrate.py``."""
 
 import copy
+import importlib.util
 import io
 import json
 import pickle
 from dataclasses import fields
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from pz_agents import migrate
 from pz_agents.migrate import upgrade_observations, upgrade_settings
 from pz_agents.sdk.stored_objects import _Unpickler
 from pz_agents.settings import resolve
@@ -120,3 +124,55 @@ def test_caches_of_a_pickled_model_of_format_13_load():
         b"cpz_agents.models.network.conversations\nConversations\n)\x81}V_size\nK\x00sbsb."
     )
     assert _Unpickler(io.BytesIO(caches), {}).load()._prefixes._size == 0
+
+
+def test_moved_modules_exist_only_under_their_new_names():
+    package = Path(migrate.__file__).parent
+    for old, new in migrate._MOVED_MODULES.items():
+        assert importlib.util.find_spec(f"pz_agents.{new}"), new
+        path = package / old.replace(".", "/")
+        assert not path.with_suffix(".py").exists(), old
+        assert not (path / "__init__.py").exists(), old
+
+
+@pytest.mark.parametrize(
+    "old", [*migrate._MOVED_NAMES, "unizero.trained_agent:TrainedAgent._actor_of"]
+)
+def test_pickle_finds_a_moved_class(old):
+    module, name = f"pz_agents.{old}".split(":")
+    assert callable(_Unpickler(io.BytesIO(f"c{module}\n{name}\n.".encode()), {}).load())
+
+
+def test_settings_of_format_14_get_the_moved_modules():
+    stored = {"targets": "pz_agents.priorzero.targets:visit_target"}
+    assert upgrade_settings(stored, 14) == {
+        "targets": "pz_agents.priors.training.targets:visit_target"
+    }
+
+
+@pytest.mark.parametrize(
+    ("stored", "prior", "is_alone"),
+    [
+        ({"_mode": "both", "_prior": "model"}, "model", False),
+        ({"_mode": "prior", "_prior": None, "text_prior": "head"}, "head", True),
+        ({"_mode": "both", "_must_search": False}, "warm", True),
+        ({"_mode": "both", "_must_search": True}, "warm", False),
+        ({"_mode": "both", "_must_search": False, "_model_prior": "taught"}, "taught", False),
+    ],
+)
+def test_pickled_planner_agent_keeps_its_player(stored, prior, is_alone):
+    if "_must_search" in stored:
+        stored = stored | {"_warm_policy": SimpleNamespace(plays_alone=True)}
+    values = migrate.upgrade_planner_agent(stored, lambda policy: "warm")
+    assert (values["_prior"], values["_is_alone"]) == (prior, is_alone)
+    assert migrate.upgrade_planner_agent(values, None) == values
+
+
+@pytest.mark.parametrize(
+    ("prior", "is_alone", "mode"), [("p", False, "both"), ("p", True, "llm"), (None, False, "wm")]
+)
+def test_pickled_latent_agent_keeps_its_mode_and_proposals(prior, is_alone, mode):
+    stored = {"_prior": prior, "_alone": is_alone, "_writer": "w", "_run": "r", "_memory": "m"}
+    values = migrate.upgrade_latent_agent(stored, lambda *parts, proposed: (*parts, proposed))
+    assert (values["_mode"], values["_guide"]) == (mode, ("r", "w", "m"))
+    assert migrate.upgrade_latent_agent(values, None) == values

@@ -19,14 +19,14 @@ def test_after_an_update_the_engine_scores_as_the_learner_does(tmp_path):
     settings = paper("mini", language={"max_new_tokens": 32}, **placed, **sizes)
     moment = PriorInput("You are in the cellar.", "", ("open red door", "open blue door"))
     with contextlib.closing(PriorZeroTrainer(settings, tmp_path, None)) as trainer:
-        prior = trainer.prior
+        prior = trainer.guide.prior
         request = prior.prefix(moment), prior.candidates(moment.commands)
         before = np.concatenate(prior.model.score(*request))
         for step in (1, 2):
             trainer.collect(step)
             metrics = trainer.learn(step)
         after = np.concatenate(prior.model.score(*request))
-        learned = np.concatenate(trainer.prior_trainer._trained.score(*request))
+        learned = np.concatenate(trainer.guide.trainer._trained.score(*request))
     assert metrics["train/llm_updates"] > 0 == metrics["failed_priors"]
     assert np.abs(after - before).max() > 0.1
     np.testing.assert_allclose(after, learned, atol=1e-3)

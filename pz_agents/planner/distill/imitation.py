@@ -23,8 +23,9 @@ from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.models import open_model
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.planner.distill.recovery import Lesson
-from pz_agents.planner.distill.settings import list_states, load_own_prior
-from pz_agents.policy_records.play import read_play_record, record_of_settings, write_play_record
+from pz_agents.planner.distill.settings import list_states
+from pz_agents.policy_records.play import read_play_record, record_of_settings
+from pz_agents.priors.language import load_own_prior
 from pz_agents.priors.model_files import FOLDER
 from pz_agents.priors.own_prompt import OwnPrompt
 from pz_agents.priors.training.engine_probe import EngineProbe
@@ -36,6 +37,8 @@ from pz_agents.training import checkpoint
 
 if TYPE_CHECKING:
     from pz_agents.learner.sharding import Shards
+
+_RANDOM_START = "random-start"
 
 _REPLY_TOKENS = 48
 """The limit of a taught model's reply, unless it has learned a longer command."""
@@ -52,6 +55,16 @@ class ImitationTrainer(UpdatedPriorTrainer):
         self._writer = self._taught_prior.writer = writer
         play = {"template": writer.template.name, "max_new_tokens": _REPLY_TOKENS}
         writer.record = record_of_settings(settings.resolved() | play)
+
+    @classmethod
+    def find_source(cls, settings: Any, folder: Path, *, is_resumed: bool) -> str:
+        """Return the model to begin with; with `teaching.random_weights`, a fresh one like it."""
+        source = super().find_source(settings, folder, is_resumed=is_resumed)
+        if not settings.teaching.random_weights:
+            return source
+        if not is_resumed:
+            _write_random_model(source, folder / _RANDOM_START, settings.seed)
+        return str(folder / _RANDOM_START)
 
     @property
     def writes_unlisted(self) -> bool:
@@ -87,15 +100,9 @@ class ImitationTrainer(UpdatedPriorTrainer):
         self.prior = self._taught_prior
         return {f"train/{name}": value for name, value in metrics.items()} | self.publish()
 
-    def save(self, folder: Path) -> None:
-        """Write the model, with how it plays, and its optimizer into a checkpoint's folder."""
-        (folder / FOLDER).mkdir()
-        self._learner.save(folder / FOLDER)
-        write_play_record(folder / FOLDER / "model", self._writer.record)
-
     def load(self, folder: Path) -> None:
         """Go on from ``save``."""
-        self._learner.load(folder / FOLDER)
+        super().load(folder)
         self._writer.record = read_play_record(folder / FOLDER / "model")
         self.prior = self._taught_prior
 
@@ -116,7 +123,7 @@ def make_learners(
     return [LanguageLearner(model, options, seed=settings.seed, training=training, shards=shards)]
 
 
-def write_random_model(spec: str, target: Path, seed: int) -> None:
+def _write_random_model(spec: str, target: Path, seed: int) -> None:
     """Write the architecture and the tokenizer of ``spec``, with newly initialized weights."""
     model: Any = open_model(spec, device="cpu")
     with torch.random.fork_rng(devices=[]):

@@ -18,6 +18,7 @@ from pz_agents.acting.collector import Collector, Played, count_episodes, mean
 from pz_agents.acting.comparison import Validation
 from pz_agents.acting.phases import Phase
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.distill.hindsight import fit_tutor
 from pz_agents.planner.distill.imitation import ImitationTrainer
 from pz_agents.planner.distill.recovery import Lesson, play_lessons
@@ -31,7 +32,6 @@ from pz_agents.planner.distill.trial import (
     list_seeds,
     play_trial,
 )
-from pz_agents.planner.guided.actor import GuidedPlannerActor
 from pz_agents.planner.learner import PlannerLearner
 from pz_agents.training.progress import Stage, announce
 from pz_agents.types import Stop, Trajectory
@@ -44,6 +44,21 @@ _LOW_LOSS = 1.0
 """Nats an episode. Above this the model seldom repeats a lesson, and gets no early trial."""
 
 _logger = logging.getLogger(__name__)
+
+
+def list_phases(
+    student: Student,
+    without_model: Sequence[Phase],
+    planner: PlannerLearner,
+    build_search: Callable[[Collector], BaseActor],
+    counters: dict[str, int],
+) -> list[Phase]:
+    """Return all phases of the run; the last two arguments are those of ``Teaching``."""
+    return [
+        *(WithoutModel(phase, student) for phase in without_model),
+        Teaching(student, build_search, counters),
+        GuidedSearch(student, planner),
+    ]
 
 
 class _StudentPhase(Phase):
@@ -281,7 +296,7 @@ class GuidedSearch(_StudentPhase):
     def __init__(self, student: Student, planner: PlannerLearner) -> None:
         super().__init__(student)
         self._planner = planner
-        self._explorers: list[GuidedPlannerActor] = []
+        self._explorers: list[PlannerActor] = []
         self._compared: list[Played] = []
 
     @property

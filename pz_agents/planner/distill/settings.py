@@ -5,7 +5,6 @@
 ``guided/fine_tuning.py`` without one.
 """
 
-import sys
 from collections.abc import Iterator
 from typing import Self
 
@@ -13,10 +12,7 @@ from pydantic import Field, field_validator, model_validator
 
 from pz_agents.acting.root_prior import GameKind, PriorInput
 from pz_agents.config import Settings
-from pz_agents.models import open_model
-from pz_agents.models.protocol import LanguageModel
 from pz_agents.planner.replay import Episode
-from pz_agents.priors.language import LanguageSettings, OwnPromptPrior
 from pz_agents.priors.training.settings import LanguageLearnerSettings
 from pz_agents.prompting.conversation import find_template
 
@@ -93,9 +89,3 @@ def list_states(episode: Episode, game: GameKind) -> Iterator[PriorInput]:
     for turn, (observation, _, _) in enumerate(past):
         shown = observation, episode.instruction, lists[turn], past[:turn]
         yield PriorInput(*shown, turn=turn, past_lists=lists[:turn], game=game)
-
-
-def load_own_prior(spec: str, model: LanguageModel | None = None) -> OwnPromptPrior:
-    """Return the prior that asks the model ``spec`` as it plays; ``model``: if it is loaded."""
-    settings = LanguageSettings(model=spec, kind="own", reduction="sum", history=sys.maxsize)
-    return OwnPromptPrior(model or open_model(spec), settings)

@@ -5,101 +5,47 @@ model alone; and the search with the model as its prior. A trial decides between
 run's last one. The search with the model takes over if it clearly leads on that trial's tasks.
 """
 
-import contextlib
 import shutil
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 from pz_agents.acting.actor import BaseActor, PriorActor
 from pz_agents.acting.collector import Collector, Played
-from pz_agents.acting.comparison import MIN_LEAD_Z, Validation, is_clear_lead
-from pz_agents.acting.policy_files import find_start, read_part
-from pz_agents.models import starting_model
-from pz_agents.planner.distill.imitation import ImitationTrainer, write_random_model
-from pz_agents.planner.distill.settings import load_own_prior
-from pz_agents.planner.distill.trial import STOP_Z, find_leads, find_words
-from pz_agents.planner.guided.actor import GuidedPlannerActor
+from pz_agents.acting.policy_files import find_start, read_settings
+from pz_agents.models import open_model
+from pz_agents.planner.actor import PlannerActor
+from pz_agents.planner.distill.state import STATE_FILE, TeachingState
+from pz_agents.planner.distill.trial import find_words
 from pz_agents.planner.guided.settings import GuidedPlannerSettings
 from pz_agents.planner.guided.weights import PriorWeights
+from pz_agents.planner.players import build_search
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.warm_start.policy import WarmPolicy
 from pz_agents.planner.warm_start.state import WarmStart
-from pz_agents.priors.language import OwnPromptPrior
-from pz_agents.priors.model_files import FOLDER, first_model, trained_model
-from pz_agents.priors.training.trainer import PriorTrainer, start_engines, start_ranks
+from pz_agents.policy_records.play import read_play_record
+from pz_agents.priors.guide import Guide
+from pz_agents.priors.language import OwnPromptPrior, load_own_prior
+from pz_agents.priors.model_files import FOLDER, trained_model
 from pz_agents.prompting.agents import ZeroShot
+from pz_agents.prompting.conversation import NATIVE
 from pz_agents.rollout.evaluate import evaluate
-from pz_agents.runtime import Runtime
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 
-STATE_FILE = "teaching.json"
 _WORDS_FILE = "known_words.json"
 _TUTOR_FOLDER = "tutor"
-_RANDOM_START = "random-start"
-
-_PhaseName = Literal["without model", "teaching", "guided"]
-
-
-@dataclass(slots=True)
-class TeachingState:
-    """Where a run is, and what its trials have found. The fields' names are stored.
-
-    began: the last step before this phase. done: the last step that was learned.
-    trial: the last trial's result, in words.
-    leader: the better player of the trial, as a ``mode`` of the agent.
-    outcomes: of the leader as ``prior``, and of the search with the model as ``search``.
-    seeds: of the tasks of these outcomes.
-    has_caught_up: a trial has ended the teaching, as the model plays as well as its teacher.
-    """
-
-    phase: _PhaseName = "without model"
-    began: int = 0
-    done: int = 0
-    trial: str = ""
-    is_taught: bool = False
-    leader: Literal["teacher", "llm"] = "teacher"
-    outcomes: Validation = field(default_factory=Validation)
-    seeds: list[int] = field(default_factory=list)
-    has_caught_up: bool = False
-    has_tutor: bool = False
-
-    @classmethod
-    def read(cls, policy: Path) -> TeachingState:
-        """Return the state that a policy's folder holds."""
-        stored = read_part(policy, STATE_FILE)
-        stored["outcomes"] = Validation.of(stored["outcomes"])
-        return cls(**stored)
-
-    def end_step(self, step: int, next_phase: _PhaseName | None = None) -> None:
-        """Record that ``step`` was learned, and that ``next_phase`` begins after it."""
-        self.done = step
-        if next_phase:
-            self.phase, self.began = next_phase, step
-
-    @property
-    def player(self) -> str:
-        """The ``mode`` that plays best."""
-        # The networks may have memorised the few tasks that a model has lost in a tie.
-        z = STOP_Z if self.seeds and self.leader == "llm" else MIN_LEAD_Z
-        return "guided" if is_clear_lead(find_leads(self.outcomes), z) else self.leader
-
-
-def read_player(policy: Path) -> str:
-    """Return the ``mode`` that the run of a stored policy has found best."""
-    return TeachingState.read(policy).player
 
 
 class Student:
     """Holds the language model and the results of its trials, and knows the best player.
 
     Args:
+        guide: the language model, as it was before any teaching.
         game: the run's only game.
         policy: the planner's networks, for the search with the model.
-        stack: ends the engines and the learner ranks, which live on ``runtime``.
 
     Attributes:
         prior_trainer: holds the model and its prior, and trains it unless it is frozen.
@@ -110,17 +56,17 @@ class Student:
     def __init__(
         self,
         settings: GuidedPlannerSettings,
-        folder: Path,
         resumed: Path | None,
         *,
+        guide: Guide,
         game: Collector,
         policy: Policy,
         warm_start: WarmStart,
-        runtime: Runtime | None,
-        stack: contextlib.ExitStack,
     ) -> None:
         self.settings, self.game, self.warm_start = settings, game, warm_start
-        self._policy = policy
+        assert guide.trainer is not None
+        self._policy, self._guide = policy, guide
+        trainer = self.prior_trainer = guide.trainer
         self.state = TeachingState.read(resumed / "policy") if resumed else TeachingState()
         if not resumed and not settings.steps_without_model:
             self.state.end_step(0, next_phase="teaching")
@@ -130,45 +76,23 @@ class Student:
         self.tutor: WarmPolicy | None = None
         if resumed and self.state.has_tutor:
             self.tutor = WarmPolicy.load(resumed / _TUTOR_FOLDER)
-        self._start_model(folder, resumed, runtime, stack)
-
-    def _start_model(
-        self,
-        folder: Path,
-        resumed: Path | None,
-        runtime: Runtime | None,
-        stack: contextlib.ExitStack,
-    ) -> None:
-        settings: Any = self.settings
         start = find_start(settings)
-        spec = settings.language.model
-        source = starting_model(spec) if settings.trains_language else spec
-        has_adapter = settings.trains_language and bool(settings.training().lora_rank)
-        source = first_model(source, start, folder, resumed=bool(resumed), has_adapter=has_adapter)
         self._inherited = trained_model(start) if start else None
-        if settings.teaching.random_weights:
-            if not resumed:
-                write_random_model(source, folder / _RANDOM_START, settings.seed)
-            source = str(folder / _RANDOM_START)
-        engines = start_engines(settings, source, runtime, stack)  # vLLM measures the free memory
-        kind = ImitationTrainer if settings.trains_language else PriorTrainer
-        trainer = self.prior_trainer = kind(settings, source, engines)
-        trainer.connect(start_ranks(settings, folder, runtime, stack))
         if self._inherited:
             trainer.prior = load_own_prior(str(self._inherited), trainer.model)
         if resumed and self.state.is_taught:
-            trainer.load(resumed)
-        trainer.publish()
+            guide.load(resumed)
+        guide.publish()
 
     def note_words(self, episodes: Sequence[Played]) -> None:
         """Record the words of episodes that a player learns from."""
         self.known_words |= find_words(p for episode in episodes for p in episode.positions)
 
-    def build_guided(self, *, explore: bool) -> GuidedPlannerActor:
+    def build_guided(self, *, explore: bool) -> PlannerActor:
         """Build the actor that searches with the model as its prior."""
         settings, prior = self.settings, self.prior_trainer.prior
-        parts = self._policy, Texts(), settings, PriorWeights(settings.prior_weights[:1])
-        return GuidedPlannerActor(*parts, slots=settings.slots, explore=explore, prior=prior)
+        parts = self._policy, Texts(), settings, prior, PriorWeights(settings.prior_weights[:1])
+        return build_search(*parts, slots=settings.slots, explore=explore)
 
     def choose_player(self, search: BaseActor) -> BaseActor:
         """Return the best player's actor. ``search`` has the warm start as its prior."""
@@ -209,6 +133,16 @@ class Student:
             (folder / _TUTOR_FOLDER).mkdir()
             self.tutor.save(folder / _TUTOR_FOLDER)
         if self.state.is_taught:
-            self.prior_trainer.save(folder)
+            self._guide.save(folder)
         elif self._inherited:
             shutil.copytree(self._inherited, folder / FOLDER / "model", dirs_exist_ok=True)
+
+
+def load_zeroshot(policy: Path, **kwargs: Any) -> ZeroShot:
+    """Return the agent ``zeroshot`` with the language model of a stored ``policy``."""
+    language = read_settings(policy).language
+    # To write commands, an untaught model needs the rules and the list.
+    template = NATIVE if language.template == "brief" else language.template
+    spec = str(trained_model(policy) or language.model)
+    recorded = read_play_record(spec).agent_kwargs(evaluation=True)
+    return ZeroShot(open_model(spec), **{"template": template, **recorded, **kwargs})

@@ -1,4 +1,4 @@
-"""The settings, actors and agent of PriorZero over text: a prior guides the planner's search.
+"""The actors whose search in the world model of text is guided by a prior.
 
     score(a) = the planner's score(a) + w log((1 - e) prior(a) + e / A)
 
@@ -19,50 +19,31 @@ import statistics
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from pz_agents.acting.actor import Position, PriorActor
-from pz_agents.acting.policy_files import policy_folder, read_settings
+from pz_agents.acting.actor import Choice, Position
+from pz_agents.acting.choice_notes import WARM_START_NOTE, describe_parts
 from pz_agents.acting.root_prior import ActionScores
-from pz_agents.models import open_model
 from pz_agents.planner.actor import PlannerActor, Play
-from pz_agents.planner.agent import PlannerAgent
-from pz_agents.planner.distill.settings import (
-    load_own_prior,
-)
-from pz_agents.planner.guided.learned_prior import LearnedPrior, has_situation_head
 from pz_agents.planner.guided.settings import GuidedPlannerSettings
-from pz_agents.planner.guided.short_look import choose_kind
-from pz_agents.planner.guided.situation_prior import SituationPrior
 from pz_agents.planner.guided.weights import PriorWeights, discounted_returns
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.policy_head import TextPrior
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import Episode
-from pz_agents.priors.language import (
-    AUTO,
-    LanguagePrior,
-    LanguageSettings,
-    make_prior,
-)
-from pz_agents.priors.model_files import trained_model
+from pz_agents.planner.warm_start.actor import WarmPrior
+from pz_agents.planner.warm_start.policy import WarmPolicy
 from pz_agents.search.mcts import softmax
 from pz_agents.search.tree import Floats
-from pz_agents.training._run_files import read_json
 from pz_agents.worldmodel.texts import Texts
-from pz_envs.errors import ConfigError
 
 _UNIFORM_SHARE, _LEARNED_UNIFORM_SHARE = 0.05, 0.001
 """Mixed into the prior, so that no command is ruled out. A learned one ranks unlikely ones too."""
 
 _FAILURE_PENALTY = 10.0
 """Nats that a learned prior takes from a command for each time it has failed in this episode."""
-
-WEIGHTS_FILE = "prior_weights.json"
-_MODES = ("both", "prior", "llm", "wm")
 
 
 class GuidedPlannerActor(PlannerActor):
@@ -161,93 +142,25 @@ class LearnedPriorActor(GuidedPlannerActor):
         return super().score_commands(play, commands, ActionScores() if has_plan else prior_output)
 
 
-class GuidedPlannerAgent(PlannerAgent):
-    """Plays a trained planner with its prior. The other arguments are those of ``PlannerAgent``.
+class NotingActor(GuidedPlannerActor):
+    """Also notes the warm start's probabilities for a replay, even where its weight is 0."""
 
-    Args:
-        folder: of a run of ``priorzero-planner``, or of its policy.
-        prior_weight: in place of the weight that the run measured; with 0 the model is not asked
-            for scores.
-        mode: ``both``: the search with the prior; ``prior``: the prior alone; ``llm``: the command
-            that the language model scores highest, with the weights that the run has taught it;
-            ``wm``: the search without the prior.
+    def __init__(self, *args: Any, warm_policy: WarmPolicy, slots: int) -> None:
+        super().__init__(*args, slots=slots, explore=False, prior=WarmPrior(warm_policy))
+        self._noted_prior = WarmPrior(warm_policy)
 
-    Raises:
-        ConfigError: the run is of another algorithm, the weight is negative, or the mode unknown.
-    """
+    def choose(
+        self, positions: Sequence[Position], rngs: Sequence[np.random.Generator]
+    ) -> list[Choice]:
+        """Search from all positions at once."""
+        return list(map(self._add_note, positions, super().choose(positions, rngs)))
 
-    def __init__(
-        self,
-        *,
-        folder: str,
-        prior_weight: float | None = None,
-        mode: str = "both",
-        **kwargs: Any,
-    ) -> None:
-        if mode == "wm":
-            mode, prior_weight = "both", 0.0
-        place = policy_folder(Path(folder))
-        stored = read_settings(place)
-        if not isinstance(stored, GuidedPlannerSettings):
-            raise ConfigError(f"the run in {folder} is of {stored.algorithm}, and has no prior")
-        if mode not in _MODES:
-            raise ConfigError(f"mode is {', '.join(_MODES)}; got `{mode}`")
-        state = read_json(place / WEIGHTS_FILE)
-        if prior_weight is None:
-            prior_weight = state["best"]
-        if not 0 <= prior_weight < np.inf:
-            raise ConfigError(f"prior_weight is a number from 0; got {prior_weight}")
-        self._weights, self._mode = PriorWeights((prior_weight,)), mode
-        self._load_prior(stored, place, state)
-        kwargs |= {"search": "none"} if mode != "both" else {}
-        super().__init__(folder=folder, **kwargs)
-
-    def _load_prior(self, stored: GuidedPlannerSettings, place: Path, state: Any) -> None:
-        self._prior: LanguagePrior | LearnedPrior | None = None
-        mode = self._mode
-        language, taught = resolve_language(stored, state), trained_model(place)
-        if mode == "llm" or (taught and language.kind == "own"):
-            self._prior = load_own_prior(str(taught or language.model))
-        elif language.is_learned:
-            head = build_head(stored, language, place)
-            head.load_policy(place)
-            if head.reads_situation:
-                self._prior = head
-            else:
-                self.text_prior = head
-        elif self._weights.best or mode == "prior":
-            self._prior = make_prior(open_model(language.model), language)
-
-    def _new_actor(self, policy: Policy, settings: Any, slots: int) -> Any:
-        if self._prior and self._mode != "both":
-            return PriorActor(self._texts, settings, slots, self._prior)
-        given = policy, self._texts, settings, self._weights
-        if learned := self.text_prior:
-            alone = self._mode != "both"
-            return LearnedPriorActor(
-                *given, slots=slots, explore=False, learned=learned, alone=alone
-            )
-        return GuidedPlannerActor(*given, slots=slots, explore=False, prior=self._prior)
-
-
-def resolve_language(
-    settings: GuidedPlannerSettings, state: dict[str, Any] | None
-) -> LanguageSettings:
-    """Return the prior's settings; `auto` becomes the kind in ``state``, or a new choice."""
-    language = settings.language
-    assert language is not None
-    if language.kind != AUTO:
-        return language
-    kind = state["kind"] if state else choose_kind(language, settings)
-    return language.model_copy(update={"kind": kind})
-
-
-def build_head(
-    settings: GuidedPlannerSettings, language: LanguageSettings, policy: Path | None
-) -> LearnedPrior:
-    """Build an untrained head: one like that in ``policy``, or without it that of a new run."""
-    reads_situation = has_situation_head(policy) if policy else settings.variant == "text"
-    return SituationPrior(language) if reads_situation else LearnedPrior(language)
+    def _add_note(self, position: Position, choice: Choice) -> Choice:
+        state = position.prior_input
+        probs = {WARM_START_NOTE: self._noted_prior.predict(state)}
+        shown = [n for n, name in enumerate(state.commands) if name in choice.notes["values"]]
+        note = describe_parts(state, ActionScores(), probs, shown)
+        return replace(choice, notes={**choice.notes, **note})
 
 
 def _smoothed_log(prior: Floats, share: float = _UNIFORM_SHARE) -> Floats:

@@ -9,64 +9,77 @@ alone.
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from pz_agents.acting.root_prior import GameKind
+from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
 from pz_agents.models import open_model, starting_model
-from pz_agents.planner.distill.settings import TeachingSettings, list_states, load_own_prior
+from pz_agents.models.protocol import LanguageModel
+from pz_agents.planner.distill.settings import TeachingSettings, list_states
 from pz_agents.planner.graph import Node
 from pz_agents.planner.guided.weights import discounted_returns
 from pz_agents.planner.lessons import RECENT_EPISODES, SelfImitation
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.replay import Episode
-from pz_agents.policy_records.play import write_play_record
-from pz_agents.priors.language import Decision
+from pz_agents.priors.guide_settings import WithGuide
+from pz_agents.priors.language import Decision, OwnPromptPrior, load_own_prior
 from pz_agents.priors.model_files import FOLDER
 from pz_agents.priors.own_prompt import OwnPrompt
+from pz_agents.priors.training.loss import LanguageLearner
+from pz_agents.priors.training.trainer import PriorTrainer
 
 
-class FineTuner:
-    """Holds the language model ``spec``, and trains it in place.
-
-    Attributes:
-        prior: scores commands with the newest weights.
-        first_step: the training step from which on it is to learn.
+class FineTuner(PriorTrainer):
+    """Holds `language.model` in this process, and trains it in place.
 
     Raises:
         ModelError: the model's weights are not here to be trained.
     """
 
-    def __init__(self, spec: str, settings: TeachingSettings, seed: int) -> None:
-        from pz_agents.priors.training.loss import LanguageLearner
+    prior: OwnPromptPrior
 
-        model = open_model(starting_model(spec))
-        self.prior = load_own_prior(spec, model)
-        self.prior.writer = OwnPrompt(model, spec, settings.template)
-        self._settings, self.first_step = settings, settings.first_step
-        self._learner = LanguageLearner(model, settings, seed=seed, reduction="sum")
+    def __init__(self, settings: Any, source: str, engines: PooledModel | None) -> None:
+        self._options: TeachingSettings = settings.language_learner
+        super().__init__(settings, source, engines)
+        self._learner = LanguageLearner(
+            self.model, self._options, seed=settings.seed, reduction="sum"
+        )
 
-    def learn(
-        self,
-        replay: Sequence[Episode],
-        policy: Policy,
-        game: GameKind,
-        random: np.random.Generator,
-    ) -> dict[str, float]:
-        """Take a training step's updates on recent episodes of ``game``, and return the metrics."""
-        settings, recent = self._settings, replay[-RECENT_EPISODES:]
+    @classmethod
+    def find_source(cls, settings: WithGuide, folder: Path, *, is_resumed: bool) -> str:
+        """Return `language.model`, whatever the run of `start_from` has trained."""
+        return starting_model(settings.prior_settings.model)
+
+    def _load(self) -> LanguageModel:
+        return open_model(self.source)  # no memory plan counts it
+
+    def _build_prior(self) -> OwnPromptPrior:
+        spec = self.settings.prior_settings.model
+        prior = load_own_prior(spec, self.model)
+        prior.writer = OwnPrompt(self.model, spec, self._options.template)
+        return prior
+
+    def draw_decisions(
+        self, replay: Sequence[Episode], policy: Policy, game: GameKind, rng: np.random.Generator
+    ) -> list[Decision]:
+        """Draw the turns of a training step's updates from recent episodes of ``game``."""
+        recent = replay[-RECENT_EPISODES:]
         imitation = SelfImitation(recent, remembers=policy.profile.remembers)
-        drawn = (recent[number] for number in random.permutation(len(recent)))
+        drawn = (recent[number] for number in rng.permutation(len(recent)))
         turns = chain.from_iterable(self._decisions(one, imitation, policy, game) for one in drawn)
-        decisions = [*islice(turns, settings.updates * settings.microbatch * settings.accumulate)]
-        return {f"train/{name}": value for name, value in self._learner.learn(decisions).items()}
+        return list(islice(turns, self._options.updates * self._options.batch))
+
+    def learn(self, examples: list[Any]) -> dict[str, float]:
+        """Learn from what ``draw_decisions`` returned, and return the metrics."""
+        return {f"train/{name}": value for name, value in self._learner.learn(examples).items()}
 
     def save(self, folder: Path) -> None:
-        """Write the model, with how it plays, and its optimizer into a checkpoint's folder."""
+        """Write the model and its optimizer into a checkpoint's folder."""
         (folder / FOLDER).mkdir()
         self._learner.save(folder / FOLDER)
-        write_play_record(folder / FOLDER / "model", self.prior.writer.record)
 
     def load(self, folder: Path) -> None:
         """Go on from ``save``."""
@@ -76,7 +89,7 @@ class FineTuner:
         self, episode: Episode, imitation: SelfImitation, policy: Policy, game: GameKind
     ) -> Iterator[Decision]:
         """Yield the turns that have a lesson or an advantage, while a prompt fits."""
-        settings, prior = self._settings, self.prior
+        settings, prior = self._options, self.prior
         lessons = imitation.select_targets(episode) if settings.sft_weight else {}
         advantages = episode.rewards
         if settings.critic == "world_model":

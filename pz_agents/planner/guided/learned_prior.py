@@ -293,3 +293,8 @@ class LearnedPrior(LearningPrior):
         sizes = torch.tensor([len(question.commands) for question in questions])
         vectors = torch.from_numpy(self._encode([*numbers]))
         return _Batch(vectors, torch.tensor(rows), torch.repeat_interleave(sizes))
+
+
+def as_text_prior(prior: object) -> LearnedPrior | None:
+    """Return ``prior`` if it is a head that reads no situation, so imagined states may ask it."""
+    return prior if isinstance(prior, LearnedPrior) and not prior.reads_situation else None

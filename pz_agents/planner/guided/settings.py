@@ -76,6 +76,16 @@ class GuidedPlannerSettings(WithGuide, PlannerSettings):
         return self.warm_start is not None and self.language is not None
 
     @property
+    def has_frozen_copy(self) -> bool:
+        """Whether the search asks `language.model`, while a copy is fine-tuned to play alone."""
+        is_fine_tuned = self.trains_language and self.warm_start is None
+        return is_fine_tuned and self.language is not None and self.language.kind != "own"
+
+    def uses_own_prompt(self, *, is_trained: bool, alone: bool) -> bool:
+        """Return whether a stored run's model is asked as ``zeroshot`` asks it."""
+        return is_trained or (alone and self.warm_start is None)
+
+    @property
     def validates_prior(self) -> bool:
         """Whether validation tasks decide the prior's weight; see ``validated_search.py``."""
         return self.variant == "text" and self.warm_start is None

@@ -12,6 +12,9 @@ import numpy as np
 from pz_agents.planner.graph import discount_for
 from pz_agents.search.tree import Floats
 
+WEIGHTS_FILE = "prior_weights.json"
+"""A policy's file with the state of its ``PriorWeights``."""
+
 _DECAY = 0.8
 """What a return still counts one training step later."""
 

@@ -43,6 +43,11 @@ class WarmPrior:
         self._policy = policy
         self._readers: dict[int, tuple[EpisodeReader, PriorInput]] = {}
 
+    @property
+    def policy(self) -> WarmPolicy:
+        """The linear policy that gives the scores."""
+        return self._policy
+
     def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
         """Return the log-probs of each state's commands; uniform ones if it is no prior."""
         if not self._policy.is_prior:

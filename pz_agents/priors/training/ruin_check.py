@@ -19,19 +19,20 @@ _FACTOR = 4
 _TOLERANCE = 0.25
 """A fall of the mean score by less than this share of it is not reported."""
 
+Play = Callable[[int], Sequence[float]]
+"""Lets the model play so many episodes of each game, always the same ones; returns their scores."""
+
 _logger = logging.getLogger(__name__)
 
 
 class RuinCheck:
     """Compares the language model's scores with those before its training.
 
-    Args:
-        play: plays so many episodes of each game, always the same ones, and returns their scores.
-        rate_setting: the name of the learning rate, for the warning.
+    ``rate_setting`` is the name of the learning rate, for the warning.
     """
 
-    def __init__(self, play: Callable[[int], Sequence[float]], rate_setting: str) -> None:
-        self._play, self._rate_setting = play, rate_setting
+    def __init__(self, rate_setting: str) -> None:
+        self._rate_setting = rate_setting
         self._before: list[float] = []
         self._episodes = self._steps = 0
 
@@ -40,18 +41,18 @@ class RuinCheck:
         """Whether the untrained model has played."""
         return self._episodes > 0
 
-    def begin(self, tasks: int) -> None:
+    def begin(self, play: Play, tasks: int) -> None:
         """Let the untrained model play; ``tasks`` is how many different ones the run has seen."""
         self._episodes = min(tasks, MAX_EPISODES)
-        self._before = list(self._play(self._episodes))
+        self._before = list(play(self._episodes))
 
-    def after_step(self, *, learned: bool, is_last: bool) -> None:
+    def after_step(self, play: Play, *, learned: bool, is_last: bool) -> None:
         """Count a step of the run, and check the model if that is due."""
         self._steps += learned
         is_due = learned and self._steps in {_FACTOR**power for power in range(1, 16)}
         if not self.has_begun or not (is_due or is_last):
             return
-        before, now = np.array(self._before), np.array(self._play(self._episodes))
+        before, now = np.array(self._before), np.array(play(self._episodes))
         falls = before - now
         error = falls.std(ddof=1) / math.sqrt(len(falls)) if len(falls) > 1 else 0.0
         if falls.mean() > max(2 * error, _TOLERANCE * abs(before.mean())):

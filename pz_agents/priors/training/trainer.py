@@ -9,26 +9,24 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.cluster.node_needs import check_nodes
-from pz_agents.cluster.placement import reserve_resources
+from pz_agents.acting.policy_files import find_start
 from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
 from pz_agents.learner.devices import autocast_type
-from pz_agents.learner.memory import shortened_context, size_caches
+from pz_agents.learner.memory import size_caches
 from pz_agents.learner.ranks import Team
 from pz_agents.llm_rl.publishing import Publisher
-from pz_agents.models import KINDS, find_hub_weights, open_model, untrainable
+from pz_agents.models import KINDS, find_hub_weights, open_model, starting_model, untrainable
 from pz_agents.models.files.reference import write_reference
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.transformers import HOST, TransformersModel
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.priors.guide_settings import WithGuide
-from pz_agents.priors.language import OwnPromptPrior
-from pz_agents.priors.model_files import FOLDER
+from pz_agents.priors.language import LanguagePrior, OwnPromptPrior
+from pz_agents.priors.model_files import FOLDER, first_model
 from pz_agents.priors.training.engine_probe import EngineProbe
 from pz_agents.priors.training.loss import LanguageLearner
 from pz_agents.priors.training.replay_view import ReplayView
-from pz_agents.runtime import Runtime, open_runtime
 from pz_agents.training.settings import name_model_device
 from pz_agents.worldmodel.learner import WorldModelLearner
 
@@ -57,7 +55,19 @@ class PriorTrainer:
                 self.model.autocast = autocast_type(precision, network.device, network)
         is_local = source.partition(":")[0] not in KINDS
         self._hub_weights = find_hub_weights(source) if is_local else None
-        self.prior = settings.prior(self.model)
+        self.prior = self._build_prior()
+
+    @classmethod
+    def find_source(cls, settings: WithGuide, folder: Path, *, is_resumed: bool) -> str:
+        """Return the model that the run in ``folder`` begins with: `start_from` may hand one on."""
+        spec = settings.prior_settings.model
+        spec = starting_model(spec) if settings.trains_language else spec
+        has_adapter = settings.trains_language and bool(settings.training().lora_rank)
+        start = find_start(settings)
+        return first_model(spec, start, folder, resumed=is_resumed, has_adapter=has_adapter)
+
+    def _build_prior(self) -> LanguagePrior:
+        return self.settings.prior(self.model)
 
     @cached_property
     def local_model(self) -> LanguageModel:
@@ -76,7 +86,7 @@ class PriorTrainer:
         memory: ReplayView,
         updates: int,
         world: WorldModelLearner,
-        random: np.random.Generator,
+        rng: np.random.Generator,
     ) -> list[Any]:
         """Draw what ``updates`` optimizer steps need; in ``parallel``, before the world learns."""
         return []
@@ -156,40 +166,15 @@ class UpdatedPriorTrainer(PriorTrainer):
         probe, self._probe = self._probe, None
         return {"train/llm_engine_gap": probe.check(self.model)} if probe else {}
 
+    def save(self, folder: Path) -> None:
+        """Write the model and its optimizer into a checkpoint's folder."""
+        (folder / FOLDER).mkdir()
+        self._learner.save(folder / FOLDER)
+
+    def load(self, folder: Path) -> None:
+        """Go on from ``save``."""
+        self._learner.load(folder / FOLDER)
+
     def _updating(self) -> contextlib.AbstractContextManager[None]:
         self._trained.clear_caches()  # the update outdates them, and needs their memory
         return self.engines.updating() if self.engines else contextlib.nullcontext()
-
-
-def reserve_runtime(
-    settings: Any, folder: Path, runtime: Runtime | None, stack: contextlib.ExitStack
-) -> Runtime | None:
-    """Return where a run's engines and ranks will live: ``runtime``, or that of the settings."""
-    if settings.engines or (settings.sharded and settings.trains_language):
-        if runtime is None:
-            runtime = open_runtime(settings.runtime, logs=folder / "logs")
-            stack.callback(runtime.close)
-        reserve_resources(settings.training(), runtime)  # before CUDA starts here
-        check_nodes(settings.training(), runtime, folder, ("engine", "rank"))
-    return runtime
-
-
-def start_engines(
-    settings: Any, model: str, runtime: Runtime | None, stack: contextlib.ExitStack
-) -> PooledModel | None:
-    """Start the run's engines with ``model``, if it has any; ``stack`` ends them."""
-    if runtime is None or not settings.engines:
-        return None
-    placed = settings.training().model_copy(update={"model": model})
-    engines = PooledModel(placed, runtime, shortened_context(settings))
-    return stack.enter_context(contextlib.closing(engines))
-
-
-def start_ranks(
-    settings: Any, folder: Path, runtime: Runtime | None, stack: contextlib.ExitStack
-) -> Team | None:
-    """Start the run's learner ranks, if it has any; ``stack`` ends them."""
-    placed = settings.training()
-    if runtime is None or not placed.sharded:
-        return None
-    return stack.enter_context(contextlib.closing(Team(placed, runtime, folder)))

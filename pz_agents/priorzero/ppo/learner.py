@@ -106,12 +106,12 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         memory: ReplayView,
         updates: int,
         world: WorldModelLearner,
-        random: np.random.Generator,
+        rng: np.random.Generator,
     ) -> list[Rollout]:
         """Draw the states of the rollouts that ``updates`` updates make up."""
         count = updates // self.settings.updates_per_rollout
         numbers = range(self.rollouts + 1, self.rollouts + 1 + count)
-        return [self._draw_rollout(memory, random, number) for number in numbers]
+        return [self._draw_rollout(memory, rng, number) for number in numbers]
 
     def learn(self, examples: list[Rollout]) -> dict[str, float]:
         """Play the rollouts of ``examples``, each with the weights that the last one left.
@@ -180,13 +180,11 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         """Close the games."""
         self._trials.close()
 
-    def _draw_rollout(
-        self, memory: ReplayView, random: np.random.Generator, number: int
-    ) -> Rollout:
+    def _draw_rollout(self, memory: ReplayView, rng: np.random.Generator, number: int) -> Rollout:
         """Draw the states of a rollout; one that fits no prompt is left out and counted."""
         settings = self.settings
         prior, states, visits = self._trials.prior, [], []
-        for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, random)):
+        for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, rng)):
             prior_input = memory.prior_input(segment, turn, settings.prior_settings.history)
             target = np.zeros(0)  # a state whose commands were sampled shows none
             if prior_input.commands:

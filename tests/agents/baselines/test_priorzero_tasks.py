@@ -79,8 +79,10 @@ def test_untrained_it_plays_as_its_model_plays_alone(
         model = str(with_record(source, tmp_path / "model", template=template))
     given = settings(model, env=env, env_kwargs=env_kwargs, max_turns=7, language_learner=None)
     trainer = load_trainer("priorzero")(given, tmp_path, None)
-    prompts, prefix = [], trainer.prior.prefix
-    trainer.prior.prefix = lambda prior_input: prompts.append(prefix(prior_input)) or prompts[-1]
+    prompts, prefix = [], trainer.guide.prior.prefix
+    trainer.guide.prior.prefix = lambda prior_input: (
+        prompts.append(prefix(prior_input)) or prompts[-1]
+    )
 
     def play(agent):
         options = {"limits": Limits(turns=7), "concurrency": 1, "seed": 0}
@@ -92,7 +94,7 @@ def test_untrained_it_plays_as_its_model_plays_alone(
         trainer.latent.texts,
         slots=1,
         explore=False,
-        prior=trainer.prior,
+        prior=trainer.guide.prior,
     )
     searched = play(ActorAgent(trainer.latent.texts, lambda env: actor, slots=1))
     trainer.close()
@@ -105,7 +107,7 @@ def test_untrained_it_plays_as_its_model_plays_alone(
 def test_a_turn_from_the_replay_has_the_prompt_that_it_was_played_with(tmp_path):
     given = settings("tiny", episodes_per_step=2, slots=1, language_learner=None)
     trainer = load_trainer("priorzero")(given, tmp_path, None)
-    prior, asked = trainer.prior, []
+    prior, asked = trainer.guide.prior, []
     score = prior.score_actions
     prior.score_actions = lambda prior_inputs: asked.extend(prior_inputs) or score(prior_inputs)
     trainer.collect(1)
@@ -202,7 +204,7 @@ def test_ppo_pays_a_reply_by_the_search_and_reads_it_in_the_models_template(tmp_
     trainer.collect(1)
     trainer.learn(1)
     view = ReplayView(trainer.latent.replay, trainer.latent.texts)
-    learner = trainer.prior_trainer
+    learner = trainer.guide.trainer
     state = learner._draw_rollout(view, np.random.default_rng(0), 1).states[0]
     steps = [episode.steps[0] for episode in learner._trials.play([state])]
     trainer.close()
@@ -224,10 +226,15 @@ def test_ppo_pays_a_reply_by_the_search_and_reads_it_in_the_models_template(tmp_
 )
 def test_a_clearly_worse_language_model_is_reported(caplog, before, after, warns):
     scores, asked = iter([before, after]), []
-    check = RuinCheck(lambda count: asked.append(count) or next(scores), "learning_rate")
-    check.begin(len(before))
+
+    def play(count):
+        asked.append(count)
+        return next(scores)
+
+    check = RuinCheck("learning_rate")
+    check.begin(play, len(before))
     for _ in range(15):
-        check.after_step(learned=True, is_last=False)
+        check.after_step(play, learned=True, is_last=False)
     assert asked == [len(before)] * 2
     assert ("has made the language model worse" in caplog.text) == warns
 
@@ -246,8 +253,8 @@ def test_turns_of_an_episode_share_a_row_and_give_the_gradient_of_separate_rows(
     assert [turn for _, turn in drawn] == [0, 1, 2, 0, 1]
     assert {segment for segment, _ in drawn} == set(list(trainer.latent.replay.segments)[1:])
 
-    learner = trainer.prior_trainer._learner
-    decisions = make_decisions(view, drawn, trainer.prior, None)
+    learner = trainer.guide.trainer._learner
+    decisions = make_decisions(view, drawn, trainer.guide.prior, None)
     rows, _ = make_rows(decisions, learner.options, np.random.default_rng(0))
     tries, merge_rows = [], _trie_scores.merge_rows
     monkeypatch.setattr(

@@ -14,7 +14,7 @@ from pz_agents.baselines.lookahead.relations import PastTurn, describe_commands,
 from pz_agents.baselines.lookahead.trust import Trust
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
-from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.agent import load_unizero
 from pz_agents.unizero.base_method import make_method
 from pz_agents.unizero.policy_files import make_world_model
 from pz_agents.unizero.replay_files import read_episodes
@@ -213,4 +213,4 @@ def test_settings_of_the_tree_search_are_refused(run):
     with pytest.raises(ConfigError, match="`frontier` has no effect with `tasks`"):
         settings("frontier,no-search")
     with pytest.raises(ConfigError, match="leave `simulations` out"):
-        UniZeroAgent(folder=str(run), simulations=4)
+        load_unizero(folder=str(run), simulations=4)

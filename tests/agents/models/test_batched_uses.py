@@ -24,10 +24,9 @@ from pz_agents.models.remote import Batcher
 from pz_agents.models.sampler import torch_runner
 from pz_agents.models.sampler.torch_runner import TorchRunner
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.planner.distill.settings import load_own_prior
 from pz_agents.priors import encoder
 from pz_agents.priors.hidden_states import HiddenStatePrior
-from pz_agents.priors.language import LanguageSettings, make_prior
+from pz_agents.priors.language import LanguageSettings, load_own_prior, make_prior
 from pz_agents.priors.sampling import SamplingPrior
 from pz_agents.rollout import loop
 from pz_agents.serving.server import ModelServer

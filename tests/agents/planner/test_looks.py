@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from pz_agents.planner.guided.trainer import TextTrainer
 from pz_agents.planner.looks import find_looks
 from pz_agents.planner.replay import Episode
+from pz_agents.planner.trainer import GuidedPlannerTrainer
 from pz_agents.training.run import settings_of
 
 CLINIC = Path(__file__).parents[3] / "benchmarks/games/clinic.py:Clinic"
@@ -30,7 +30,7 @@ def test_some_episodes_begin_with_looks(is_on, tmp_path):
     values = {"algorithm": "planner", "env": str(CLINIC), "warm_start": {"steps": 0}}
     values |= {"width": 8, "layers": 1, "updates": 1, "episodes_per_step": 120}
     settings = settings_of(values | {"tuning": {"ignore_losses": is_on}})
-    with closing(TextTrainer(settings, tmp_path, None)) as trainer:
+    with closing(GuidedPlannerTrainer(settings, tmp_path, None)) as trainer:
         trainer.collect(1)
         trainer.learn(1)
         trainer.collect(2)

@@ -13,7 +13,7 @@ from pz_agents.planner.reader.tokens import tokenize
 from pz_agents.planner.search import Root
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.world_model import Chance, Prediction
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
@@ -190,7 +190,7 @@ def test_game_receives_only_played_commands(tmp_path):
     assert len(log.read_text().split()) == last["env_steps"]
 
     log.write_text("")
-    agent = PriorZeroAgent(folder=str(run), mode="wm", simulations=64)
+    agent = load_priorzero(folder=str(run), mode="wm", simulations=64)
     [episode] = play_held_out(agent, env, 1, limits=Limits(turns=6))
     assert episode.steps[0].notes["imagined_steps"] > 1
     assert log.read_text().split() == [step.action for step in episode.steps]

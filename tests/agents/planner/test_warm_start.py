@@ -16,11 +16,11 @@ from pz_agents.planner.warm_start.features import EpisodeReader
 from pz_agents.planner.warm_start.instruction import Instruction, find_boilerplate
 from pz_agents.planner.warm_start.learner import WINDOW_TURNS, Window, clipped_weight
 from pz_agents.planner.warm_start.policy import WEIGHTS_FILE, WarmPolicy
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.settings.sources import change_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
-from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.agent import load_unizero
 from pz_agents.unizero.replay_files import read_episodes
 from pz_bench.view.thinking import read_thinking
 from pz_envs.catalog import make_env
@@ -218,14 +218,14 @@ def test_trained_run_shows_its_warm_start(tmp_path, world_model):
     state = json.loads((policy / "warm_start.json").read_text())
     for is_alone, simulations in (True, None), (True, 2), (False, None):
         (policy / "warm_start.json").write_text(json.dumps(state | {"plays_alone": is_alone}))
-        agent = PriorZeroAgent(folder=str(tmp_path), simulations=simulations)
+        agent = load_priorzero(folder=str(tmp_path), simulations=simulations)
         [episode] = play_held_out(agent, "pz/NumberLine-v0", 1)
         columns = read_thinking(episode.steps[0].notes, episode.steps[0].action, "").columns
         assert columns[0] == "warm start"
         assert (len(columns) == 1) == (is_alone and not simulations)
     (policy / WEIGHTS_FILE).write_bytes(b"cut")
     with pytest.raises(DataError, match="damaged"):
-        PriorZeroAgent(folder=str(tmp_path))
+        load_priorzero(folder=str(tmp_path))
 
 
 def test_text_run_refuses_a_device():
@@ -255,13 +255,13 @@ def test_run_within_warm_start_says_what_it_lacks(tmp_path, caplog, world_model)
     assert list(read_episodes(tmp_path)) == []
     assert "a warm start keeps none" in caplog.text
     for mode in ("prior", "llm"):
-        PriorZeroAgent(folder=str(tmp_path), mode=mode)
+        load_priorzero(folder=str(tmp_path), mode=mode)
         assert ("has no language model" in caplog.text) == (mode == "llm")
 
 
 def test_unizero_agent_plays_text_model(tmp_path):
     folder = str(train(build_settings(**SHORT, **SMALL["text"]), tmp_path))
-    agents = UniZeroAgent(folder=folder), PriorZeroAgent(folder=folder, mode="wm")
+    agents = load_unizero(folder=folder), load_priorzero(folder=folder, mode="wm")
     first, second = (play_held_out(agent, "pz/NumberLine-v0", 1) for agent in agents)
     assert next(iter(first)).steps[0].notes["values"] == next(iter(second)).steps[0].notes["values"]
 

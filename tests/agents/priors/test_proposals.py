@@ -13,7 +13,7 @@ from pz_agents.priors.language import LanguageSettings, make_prior
 from pz_agents.priors.proposals import DIRECTIONS, make_proposer, read_memory
 from pz_agents.priors.ranked_lists import read_listed_commands
 from pz_agents.priors.sampling import SamplingPrior
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
@@ -344,7 +344,7 @@ def test_exploring_returns_along_growing_lists_and_resumes_exactly(tmp_path):
         with pytest.raises(KeyboardInterrupt):
             train(settings, tmp_path / "cut", on_progress=stop)
         resumed = train(settings, tmp_path / "cut")
-        [episode] = play_held_out(PriorZeroAgent(folder=str(policy)), ESCAPE, 1)
+        [episode] = play_held_out(load_priorzero(folder=str(policy)), ESCAPE, 1)
     for name in ("model.pt", "proposals.json"):
         assert (policy / name).read_bytes() == (resumed / name).read_bytes()
     assert episode.success

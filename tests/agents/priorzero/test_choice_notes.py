@@ -5,7 +5,7 @@ import pytest
 
 from pz_agents.acting.choice_notes import describe_parts
 from pz_agents.acting.root_prior import ActionScores, PriorInput
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.run import settings_of, train
@@ -18,7 +18,7 @@ def first_turn(folder, env, reply, **changes):
     """Return the first held-out turn of a short run, and the requests that it has sent."""
     with ChatPrior(lambda body: reply) as server:
         policy = train(settings_of(small_run(server.spec, env=env, steps=1, **changes)), folder)
-        agent, before = PriorZeroAgent(folder=str(policy)), len(server.seen)
+        agent, before = load_priorzero(folder=str(policy)), len(server.seen)
         [episode] = play_held_out(agent, env, 1, limits=Limits(turns=1))
         return episode.steps[0], len(server.seen) - before
 

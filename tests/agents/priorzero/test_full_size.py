@@ -20,7 +20,7 @@ from pz_agents.learner import memory
 from pz_agents.models import load_model
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.weights import mapped
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.priorzero.schedule import PriorZeroSchedule, forecast_updates
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.runtime import open_runtime
@@ -129,13 +129,15 @@ def test_an_engine_gives_the_priors_of_none_though_it_is_killed(micro, tmp_path,
         with contextlib.closing(trainer):
             for step in range(1, 5):
                 if engines and step == 3:
-                    os.kill(runtime.pid(trainer.prior.model.engines.handles[0]), signal.SIGKILL)
+                    os.kill(
+                        runtime.pid(trainer.guide.prior.model.engines.handles[0]), signal.SIGKILL
+                    )
                 trainer.collect(step)
                 assert trainer.learn(step)["failed_priors"] == 0
                 priors += [
                     turn.search.prior for one in trainer.played[0][1] for turn in one.choices
                 ]
-            assert not engines or trainer.prior.model.engines.replaced == 1
+            assert not engines or trainer.guide.prior.model.engines.replaced == 1
         return priors
 
     with contextlib.closing(open_runtime("local")) as runtime:
@@ -156,7 +158,7 @@ def test_two_ranks_on_two_ray_nodes_give_the_update_of_one(micro, tmp_path):
 
 def test_a_frozen_prior_that_keeps_failing_ends_the_run(tmp_path, monkeypatch):
     mute = ScriptedModel(["no list"])
-    monkeypatch.setattr("pz_agents.priorzero.prior_trainer.open_model", lambda spec, **_: mute)
+    monkeypatch.setattr("pz_agents.priors.training.trainer.open_model", lambda spec, **_: mute)
     settings = paper("tiny", steps=4, wm_llm_ratio=1, language={"kind": "generate"})
     with pytest.raises(ModelError, match="in 3 collections in a row"):
         train(settings, tmp_path)
@@ -176,7 +178,7 @@ def test_a_frozen_prior_stays_mapped_and_every_checkpoint_holds_it(tmp_path, mon
     policy = train(paper(half, steps=2, save_every=1, **frozen), tmp_path / "run")
     first, last = sorted(tmp_path.glob("run/checkpoints/step_*"))
     assert all((folder / "language").is_dir() for folder in (first, last, policy))
-    PriorZeroAgent(folder=str(first / "policy"), mode="llm")  # raises without a language model
+    load_priorzero(folder=str(first / "policy"), mode="llm")  # raises without a language model
 
 
 def test_max_env_steps_ends_a_run_and_may_be_raised(micro, tmp_path, caplog):

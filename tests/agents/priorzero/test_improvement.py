@@ -10,7 +10,7 @@ import pytest
 
 from pz_agents.algorithms import find_trainer
 from pz_agents.priors.training.replay_view import ReplayView
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.priorzero.heads.features import Features, add_quotes
 from pz_agents.priorzero.heads.method import Improvement
 from pz_agents.priorzero.ppo.trials import Trials
@@ -57,7 +57,7 @@ def test_search_leaves_a_confident_wrong_prior(tmp_path, seed, expect):
     policy = str(train(settings, tmp_path))
 
     def play(mode):
-        agent = PriorZeroAgent(folder=policy, mode=mode)
+        agent = load_priorzero(folder=policy, mode=mode)
         return list(play_held_out(agent, settings.env, 20, limits=Limits(turns=1)))
 
     searched = play("both")
@@ -168,7 +168,7 @@ def test_untrained_search_plays_the_priors_command(tmp_path):
 def test_samples_keep_their_thoughts_and_the_greedy_reply(tmp_path):
     with start(recommended(env=COUNTDOWN, steps=1, wm_llm_ratio=1), tmp_path) as trainer:
         take_steps(trainer)
-    segment, prior = trainer.latent.replay.segments[0], trainer.prior
+    segment, prior = trainer.latent.replay.segments[0], trainer.guide.prior
     prior_input = ReplayView(trainer.latent.replay, trainer.latent.texts).prior_input(segment, 0, 0)
     [greedy] = prior.model.generate([replace(prior._request_proposal(prior_input), temperature=0)])
     record = segment.searches[0]
@@ -251,13 +251,13 @@ def test_sampled_tokens_count_proposals_but_no_evaluation(tmp_path, monkeypatch)
     with start(settings, tmp_path) as trainer:
         take_steps(trainer, last=1)
         trainer.play_held_out([0])
-        generate, replies = trainer.prior.model.generate, []
+        generate, replies = trainer.guide.prior.model.generate, []
 
         def record(requests):
             replies.extend(batch := generate(requests))
             return batch
 
-        monkeypatch.setattr(trainer.prior.model, "generate", record)
+        monkeypatch.setattr(trainer.guide.prior.model, "generate", record)
         metrics = take_steps(trainer, first=2)
     assert len(replies) == 2 * 9
     assert metrics["sampled_tokens"] == sum(len(reply.token_ids) for reply in replies)

@@ -58,7 +58,7 @@ def test_own_encoder_gets_text_and_hashes_apart(tmp_path):
 def test_own_targets_are_what_the_model_learns(tmp_path):
     learner = {"learning_rate": 3e-3, "warmup_updates": 0, "rft_weight": 0}
     trainer = trained(tmp_path, targets=own("third_command"), language_learner=learner, steps=8)
-    [answer] = trainer.prior.score_actions([PriorInput("Lamp 7 is red", "", lamps.COMMANDS)])
+    [answer] = trainer.guide.prior.score_actions([PriorInput("Lamp 7 is red", "", lamps.COMMANDS)])
     assert answer.scores.argmax() == 2
 
 

@@ -16,7 +16,7 @@ from pz_agents.models import load_model
 from pz_agents.priors.language import LanguagePrior, LanguageSettings
 from pz_agents.priors.training.loss import LanguageLearner
 from pz_agents.priors.training.settings import LanguageLearnerSettings
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.priorzero.schedule import PriorZeroSchedule
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer
@@ -28,7 +28,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_agents.unizero.actor import Actor
-from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.agent import load_unizero
 from pz_agents.unizero.settings import LatentSettings
 from pz_agents.worldmodel.encoders import FrozenEncoder
 from pz_agents.worldmodel.imagination import Imagination
@@ -281,11 +281,11 @@ def test_evaluation_tells_the_halves_apart(tmp_path, guide):
     assert found["llm"] == 4.0
     assert found["wm"] == line["evaluator_step/wm_reward_mean"]
     assert found["both"] == line["evaluator_step/reward_mean"]
-    assert played_by(UniZeroAgent(folder=str(policy))) == found["wm"]
+    assert played_by(load_unizero(folder=str(policy))) == found["wm"]
     assert played_by(PriorZeroTrainer.player(tmp_path)) == found["both"]
-    check_agent(PriorZeroAgent(folder=str(policy), slots=3), make_env=lambda env_id: House())
+    check_agent(load_priorzero(folder=str(policy), slots=3), make_env=lambda env_id: House())
     with pytest.raises(ConfigError, match="wm, both, llm"):
-        PriorZeroAgent(folder=str(policy), mode="lm")
+        load_priorzero(folder=str(policy), mode="lm")
 
 
 def played_by(agent, env=HOUSE):
@@ -317,7 +317,7 @@ def test_several_games_share_models_and_keep_their_commands_apart(tmp_path, micr
     commands = json.loads((policy / "commands.json").read_text())
     assert set(commands[HOUSE]) == set(COMMANDS)
     assert set(commands[OTHER_HOUSE]) == {f"open {each} door" for each in OTHER_DOORS}
-    agent = PriorZeroAgent(folder=str(policy))
+    agent = load_priorzero(folder=str(policy))
     played = list(
         run_episodes(
             agent,
@@ -347,7 +347,7 @@ def test_a_run_can_begin_with_what_another_game_taught(tmp_path, micro):
     ):
         assert all(torch.allclose(mine[name], taught[name], atol=1e-6) for name in taught)
     assert json.loads((second / "policy" / "commands.json").read_text()).keys() == {OTHER_HOUSE}
-    assert played_by(PriorZeroAgent(folder=str(first)), env="pz/Pentari-v0") >= 0.0
+    assert played_by(load_priorzero(folder=str(first)), env="pz/Pentari-v0") >= 0.0
     with pytest.raises(ConfigError, match="nothing trained"):
         train(settings(micro, start_from=str(tmp_path / "x")), tmp_path / "third")
 
@@ -374,7 +374,7 @@ def test_an_adapter_that_a_run_begins_with_becomes_part_of_its_weights(tmp_path,
         load_file(whole / "start" / "model.safetensors"),
     )
     assert not same(plain, begun)
-    assert played_by(PriorZeroAgent(folder=str(whole), mode="llm")) >= 0.0
+    assert played_by(load_priorzero(folder=str(whole), mode="llm")) >= 0.0
 
 
 @pytest.fixture(scope="module")
@@ -419,7 +419,7 @@ def test_a_frozen_encoder_reads_every_state_once(tmp_path, encoder, monkeypatch)
     assert world_of(whole)["observation_features.weight"].shape == (32, 16)
     newest = checkpoint.newest(whole / "checkpoints")
     assert len(torch.load(newest / "vectors.pt", weights_only=True)) == len(first)
-    assert played_by(UniZeroAgent(folder=str(whole))) >= 0.0
+    assert played_by(load_unizero(folder=str(whole))) >= 0.0
     vectors = [FrozenEncoder(str(encoder))(f"You are in the {room}.") for room in ROOMS[:2]]
     assert not torch.equal(*vectors)
 
@@ -507,7 +507,7 @@ def test_without_a_language_model_it_is_unizero(tmp_path):
     train(written_out(PriorZeroSettings, values | pure), tmp_path / "pure")
     assert same(world_of(tmp_path / "unizero"), world_of(tmp_path / "pure"))
     with pytest.raises(ConfigError, match="no language model"):
-        PriorZeroAgent(folder=str(tmp_path / "pure"), mode="llm")
+        load_priorzero(folder=str(tmp_path / "pure"), mode="llm")
 
 
 def test_a_run_of_another_algorithm_is_not_gone_on_with(tmp_path, micro):

@@ -22,7 +22,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import settings_of, train
 from pz_agents.types import Episode
-from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.agent import load_unizero
 from pz_agents.unizero.settings import LatentSettings
 from pz_agents.unizero.trainer import LatentTrainer
 from pz_envs.errors import ConfigError, InfraError
@@ -268,8 +268,8 @@ def test_the_agent_plays_what_was_evaluated(tmp_path):
     reward = read_metrics(tmp_path / "metrics.jsonl")[-1]["evaluator_step/reward_mean"]
     seed = evaluation_seed(HOUSE, 0)
     for agent in (
-        load_agent("pz_agents.unizero.agent:UniZeroAgent", kwargs={"folder": str(tmp_path)}),
-        UniZeroAgent(folder=str(policy), slots=2),
+        load_agent("pz_agents.unizero.agent:load_unizero", kwargs={"folder": str(tmp_path)}),
+        load_unizero(folder=str(policy), slots=2),
     ):
         specs = [EpisodeSpec(str(number), "toy", seed) for number in range(4)]
         played = list(
@@ -293,7 +293,7 @@ def test_the_agent_plays_what_was_evaluated(tmp_path):
 
 def test_the_agent_keeps_its_contract(tmp_path):
     policy = train(settings(steps=1, eval_episodes=0), tmp_path)
-    agent = UniZeroAgent(folder=str(policy), slots=3)
+    agent = load_unizero(folder=str(policy), slots=3)
     check_agent(agent, make_env=lambda env_id: House())
     with pytest.raises(AgentError, match="3 slots"):
         agent.start([Episode(str(number), "toy", number) for number in range(4)])
@@ -319,7 +319,7 @@ def test_delayed_episodes_are_learned_from_later_also_after_a_resume(tmp_path):
 
 def test_an_agent_without_a_trained_folder_says_how_to_train(tmp_path):
     with pytest.raises(ConfigError, match="pz-agents train --algorithm unizero"):
-        UniZeroAgent(folder=str(tmp_path))
+        load_unizero(folder=str(tmp_path))
 
 
 @pytest.mark.parametrize("algorithm", ["unizero", "priorzero"])

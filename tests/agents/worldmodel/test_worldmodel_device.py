@@ -14,7 +14,7 @@ from pz_agents.priors.training.advantages import estimate_advantages
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.run import train
-from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.agent import load_unizero
 from pz_agents.unizero.trainer import LatentTrainer
 from pz_envs.errors import ConfigError
 from tests.agents.unizero.test_unizero import settings
@@ -24,7 +24,7 @@ SMALL = {"slots": 2, "episodes_per_step": 2, "max_turns": 3, "replay_ratio": 1.0
 
 
 def play(folder):
-    agent = UniZeroAgent(folder=str(folder))
+    agent = load_unizero(folder=str(folder))
     [episode] = play_held_out(agent, HOUSE, 1, limits=Limits(turns=2), seed=0)
     assert episode.error is None, episode.error
     return agent._model.device.type

@@ -15,7 +15,7 @@ from pz_agents.cli import app
 from pz_agents.models import load_model
 from pz_agents.planner.distill.hindsight import find_labels
 from pz_agents.planner.distill.shortening import find_revealing, select_best, shorten
-from pz_agents.planner.distill.student import TeachingState, read_player
+from pz_agents.planner.distill.state import TeachingState, read_player
 from pz_agents.planner.distill.trial import Trial, put_repeats_last
 from pz_agents.planner.replay import Episode
 from pz_agents.policy_records.trained_tasks import read_trained

@@ -9,9 +9,9 @@ import torch
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model
+from pz_agents.planner.agent import PlannerAgent
 from pz_agents.planner.graph import Node
 from pz_agents.planner.guided import short_look
-from pz_agents.planner.guided.actor import GuidedPlannerAgent
 from pz_agents.planner.guided.learned_prior import LearnedPrior
 from pz_agents.planner.guided.weights import discounted_returns
 from pz_agents.planner.lessons import find_lessons
@@ -174,7 +174,7 @@ def test_the_planner_teaches_a_model_that_plays_alone_and_then_keeps_its_scores(
     assert short_look.choose_kind(again.language, again) == "own"
     (policy / "prior_head.pt").write_bytes(b"cut")
     with pytest.raises(DataError, match=r"prior_head\.pt"):
-        GuidedPlannerAgent(folder=str(policy))
+        PlannerAgent(folder=str(policy))
 
 
 @pytest.mark.parametrize(

@@ -6,12 +6,12 @@ import numpy as np
 import pytest
 
 from pz_agents.acting.root_prior import ActionScores, PriorInput
-from pz_agents.planner.guided.actor import build_head
 from pz_agents.planner.guided.learned_prior import LearnedPrior
+from pz_agents.planner.guided.opening import build_head
 from pz_agents.planner.guided.situation_prior import SituationPrior, write_situation
-from pz_agents.planner.guided.trainer import TextTrainer
 from pz_agents.planner.guided.validated_search import choose_weight
 from pz_agents.planner.replay import Episode
+from pz_agents.planner.trainer import GuidedPlannerTrainer
 from pz_agents.priors import encoder
 from pz_agents.priors.language import LanguagePrior, LanguageSettings
 from pz_agents.rollout import Limits
@@ -61,7 +61,7 @@ def cache(tmp_path, monkeypatch):
 
 def take_steps(folder, steps, **values):
     """Return the trainer's last metrics, and the commands of its training episodes."""
-    with closing(TextTrainer(settings_of(SMALL | values), folder, None)) as trainer:
+    with closing(GuidedPlannerTrainer(settings_of(SMALL | values), folder, None)) as trainer:
         for step in range(1, steps + 1):
             trainer.collect(step)
             metrics = trainer.learn(step)
@@ -104,8 +104,8 @@ def test_stored_head_keeps_what_it_reads(tmp_path):
     settings = settings_of(SMALL)
     (tmp_path / "policy").mkdir()
     LearnedPrior(LANGUAGE).save(tmp_path)
-    assert not build_head(settings, LANGUAGE, tmp_path / "policy").reads_situation
-    assert build_head(settings, LANGUAGE, None).reads_situation
+    assert not build_head(settings, tmp_path / "policy").reads_situation
+    assert build_head(settings, None).reads_situation
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from pz_agents.cli import app
 from pz_agents.errors import AgentError, FailureBudgetError
 from pz_agents.learner.critic import Critic
 from pz_agents.learner.policy import PolicyUpdater
-from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.agent import load_priorzero
 from pz_agents.priorzero.ppo.learner import PpoPriorTrainer
 from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.runtime import open_runtime
@@ -276,7 +276,7 @@ def test_what_was_trained_is_played_by_each_half_and_both(tmp_path, formed):
     policy = train(settings(formed, steps=1, eval_episodes=2), tmp_path)
     assert "evaluator_step/llm_reward_mean" in read_metrics(tmp_path / "metrics.jsonl")[-1]
     for mode in ("both", "wm", "llm"):
-        agent = PriorZeroAgent(folder=str(policy), mode=mode, slots=3)
+        agent = load_priorzero(folder=str(policy), mode=mode, slots=3)
         check_agent(agent, make_env=lambda env_id: House())
     changed = load_file(policy / "language" / "model.safetensors")
     assert not same(changed, load_file(formed / "model.safetensors"))
