@@ -1,17 +1,15 @@
-"""Compares the search with the warm start alone, in pairs of episodes on training tasks.
+"""Compares players on the same tasks, in pairs of episodes. Nothing learns from these episodes.
 
-Both play as in an evaluation, and nothing learns from these episodes. The warm start is frozen, so
-it plays each task once. The search plays a few of them in each step, in a cycle.
+The players may be a warm start and a search, a teacher and its student, or a prior's weights.
 """
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from pz_agents.acting.collector import Played
+from pz_agents.acting.collector import Played, mean
 from pz_agents.acting.returns import BestReturns, ends_with_prize
 from pz_agents.acting.reward_scales import RewardScales
 
@@ -20,7 +18,7 @@ WIN_BONUS = 1.0
 the rewards punish wins (``BestReturns``)."""
 
 MIN_LEAD_Z = 1.0
-"""The search plays if it leads by more standard errors. A tie goes to the cheaper player."""
+"""A clear lead has more standard errors, unless a caller asks for a stricter test."""
 
 
 class Outcome(NamedTuple):
@@ -32,50 +30,83 @@ class Outcome(NamedTuple):
     has_prize: bool = True  # format 9 lacks it, and gave every win the bonus
 
 
-@dataclass(slots=True)
-class Validation:
-    """Each player's latest outcome, by the key of the task."""
+class Comparison[Player]:
+    """Each player's latest outcome in each task."""
 
-    prior: dict[str, Outcome] = field(default_factory=dict)
-    search: dict[str, Outcome] = field(default_factory=dict)
+    def __init__(self, players: Iterable[Player]) -> None:
+        self.players = list(dict.fromkeys(players))
+        self._outcomes: dict[Player, dict[str, Outcome]] = {player: {} for player in self.players}
 
-    @classmethod
-    def of(cls, stored: Mapping[str, Any]) -> Validation:
-        """Rebuild it from its fields as JSON holds them."""
-        return cls(
-            prior={key: Outcome(*row) for key, row in stored["prior"].items()},
-            search={key: Outcome(*row) for key, row in stored["search"].items()},
-        )
+    def __getitem__(self, player: Player) -> Mapping[str, Outcome]:
+        """Return the outcomes of ``player``, by the key of the task."""
+        return self._outcomes[player]
 
-    def list_new(self, game: int, seeds: Iterable[int]) -> list[int]:
-        """Return the seeds of the tasks that the warm start has not played yet."""
-        return [seed for seed in seeds if f"{game}/{seed}" not in self.prior]
+    def add(self, player: Player, game: int, played: Iterable[Played]) -> None:
+        """Keep the outcomes of the whole episodes that ``player`` has played in a game."""
+        for episode in played:
+            if episode.error is None:
+                self._outcomes[player][f"{game}/{episode.env_seed}"] = Outcome(
+                    game=game,
+                    reward=round(sum(episode.rewards), 9),
+                    won=bool(episode.success),
+                    has_prize=ends_with_prize(episode.rewards),
+                )
 
-    def add(self, game: int, by_prior: Iterable[Played], by_search: Iterable[Played]) -> None:
-        """Keep the outcomes of a game's whole episodes."""
-        for outcomes, played in (self.prior, by_prior), (self.search, by_search):
-            for episode in played:
-                if episode.error is None:
-                    outcomes[f"{game}/{episode.env_seed}"] = Outcome(
-                        game=game,
-                        reward=round(sum(episode.rewards), 9),
-                        won=bool(episode.success),
-                        has_prize=ends_with_prize(episode.rewards),
-                    )
+    def list_unplayed(self, player: Player, game: int, seeds: Iterable[int]) -> list[int]:
+        """Return the seeds of the tasks that ``player`` has not played yet."""
+        return [seed for seed in seeds if f"{game}/{seed}" not in self[player]]
 
-    def find_leads(self, scales: RewardScales) -> list[float]:
-        """Return by how much the search's return is higher, in each task that both have played."""
+    def find_leads(
+        self, player: Player, *, over: Player, scales: RewardScales | None = None
+    ) -> list[float]:
+        """Return by how much the return of ``player`` is higher, in each task that both played.
+
+        ``scales`` normalize the returns. Without them there is one game, whose unit is the largest
+        return of the two players.
+        """
+        ours, theirs = self[player], self[over]
+        both = (*theirs.values(), *ours.values())
+        if scales is None:
+            scales = RewardScales([max((abs(outcome.reward) for outcome in both), default=0.0)])
         best: defaultdict[int, BestReturns] = defaultdict(BestReturns)
-        for outcome in (*self.prior.values(), *self.search.values()):
+        for outcome in both:
             best[outcome.game].add([outcome.reward], won=outcome.won)
             best[outcome.game].has_prize |= outcome.won and outcome.has_prize
         leads = []
-        for key, search in self.search.items():
-            if prior := self.prior.get(key):
-                lead = scales.normalize(search.game, search.reward - prior.reward)
-                bonus = WIN_BONUS * best[search.game].wins_pay
-                leads.append(lead + bonus * (search.won - prior.won))
+        for key, outcome in ours.items():
+            if other := theirs.get(key):
+                lead = scales.normalize(outcome.game, outcome.reward - other.reward)
+                bonus = WIN_BONUS * best[outcome.game].wins_pay
+                leads.append(lead + bonus * (outcome.won - other.won))
         return leads
+
+    def leader(
+        self,
+        *,
+        ties_to: Player,
+        z: float = MIN_LEAD_Z,
+        min_lead: float = 0.0,
+        scales: RewardScales | None = None,
+    ) -> Player:
+        """Return the player that is furthest ahead of ``ties_to``; without a clear lead, that one.
+
+        A clear lead passes ``is_clear_lead`` with ``z``, and is at least ``min_lead`` on average.
+        """
+        mean_leads = {}
+        for player in self.players:
+            leads = self.find_leads(player, over=ties_to, scales=scales)
+            if is_clear_lead(leads, z) and mean(leads) >= min_lead:
+                mean_leads[player] = mean(leads)
+        return max(mean_leads, key=mean_leads.__getitem__, default=ties_to)
+
+    def pair_state(self, first: Player, second: Player) -> dict[str, Any]:
+        """Return the outcomes of two players, under the keys that checkpoints have for a pair."""
+        return {"prior": self[first], "search": self[second]}
+
+    def load_pair(self, state: Mapping[str, Any], first: Player, second: Player) -> None:
+        """Take over what ``pair_state`` returned, as JSON holds it."""
+        for player, name in (first, "prior"), (second, "search"):
+            self._outcomes[player] = {key: Outcome(*row) for key, row in state[name].items()}
 
 
 def is_clear_lead(leads: Sequence[float], z: float = MIN_LEAD_Z) -> bool:

@@ -1,4 +1,4 @@
-"""The course of a phase: what its episodes have shown, and when ``stopping.py`` ends a search.
+"""The course of a phase: what its episodes have shown, and when a search ends.
 
 The span of a plateau grows with the share of defeats, since there is more to gain.
 """
@@ -39,30 +39,30 @@ def list_validation_seeds(seed: int, number: int, count: int) -> list[int]:
     return [derive_seed(seed, "validate", n % TASKS) % 2**31 for n in numbers]
 
 
-class Course:
-    """The evidence of a run in so many ``games``.
+class SearchCourse(stopping.Course):
+    """The course of a phase. Its training trend has only the player's own episodes.
 
     Attributes:
-        trend: of the player's own training episodes in this phase.
-        first_wins: how it compares with random play in this phase, by game.
+        first_wins: how the player compares with random play in this phase, by game.
         best_returns, scales: of the whole run, by game.
-        stop: why the search need not go on; None while it should.
     """
 
+    _TREND_KEYS = ("trend", "validation_trend")
+
     def __init__(self, games: int) -> None:
+        super().__init__(games)
         self.best_returns = [BestReturns() for _ in range(games)]
         self.scales = RewardScales()
-        self.stop: Stop | None = None
         self.begin_phase()
 
     def begin_phase(self) -> None:
         """Forget the trends, since another player begins."""
-        self.trend, self._validation_trend = Trend(), Trend()
+        self.training, self.validation = Trend(), Trend()
         self.first_wins = [FirstWin() for _ in self.best_returns]
 
     def share_out(self, actors: Sequence[BaseActor]) -> None:
         """Tell each game's actor how often to play at random."""
-        is_rising = self.trend.is_rising(FRUITLESS_SPAN)
+        is_rising = self.training.is_rising(FRUITLESS_SPAN)
         for actor, first_win in zip(actors, self.first_wins, strict=True):
             actor.random_share = first_win.choose_share(is_rising=is_rising)
 
@@ -86,13 +86,8 @@ class Course:
                 episodes.append(episode)
                 rewards.append([*episode.rewards[:-1], episode.rewards[-1] + bonus])
         if episodes:
-            self.trend.add(list(map(sum, rewards)), [bool(one.success) for one in episodes])
+            self.training.add(list(map(sum, rewards)), [bool(one.success) for one in episodes])
         return episodes, rewards
-
-    def record_validation(self, episodes: Sequence[Played]) -> None:
-        """Add the search's whole validation episodes of a step."""
-        wins = [episode.won for episode in episodes]
-        self._validation_trend.add(list(map(float, wins)), wins)
 
     def find_stop(
         self,
@@ -112,10 +107,10 @@ class Course:
             warm_start_wins: the warm start's share of wins in these tasks.
             plays_alone: the run's agent is the warm start.
         """
-        trend, outcomes = self.trend, playing.values()
+        outcomes = playing.values()
         wins_all = stopping.wins_all(outcomes)
         if wins_all and (plays_alone or not is_memorized):
-            return stopping.find_solved(outcomes, trend, len(self.first_wins))
+            return self.find_solved(outcomes)
 
         states = (position.prior_input for episode in episodes for position in episode.positions)
         characters = sum(len(s.observation) + sum(map(len, s.commands)) for s in states)
@@ -123,32 +118,24 @@ class Course:
         if wins_all or warm_start_wins >= 0.5:
             span = min(max(_SPAN_CHARACTERS // characters, MIN_SPAN), span)
         if plays_alone and span == MIN_SPAN:
-            if len(trend.returns) < _SLOW_SEARCH_STEPS:
+            if len(self.training.returns) < _SLOW_SEARCH_STEPS:
                 return None
             evidence = f"{_SLOW_SEARCH_STEPS} steps of the slow search gave no lead"
             return stopping.stop_at_plateau(outcomes, evidence)
         patience = min(round(_SPAN_PER_DEFEATS * (1 - win_rate(playing))), MAX_SPAN)
         long_span = max(min(patience, _LONG_SPAN_CHARACTERS // characters), span)
-        # Exploration can hide a gain from the returns of training, so validation counts too.
-        trends = [trend, self._validation_trend] if playing else [trend]
-        return stopping.find_plateau(outcomes, trends, {span, long_span})
+        return self.find_plateau(outcomes, {span, long_span})
 
-    def state(self) -> dict[str, Any]:
-        """Return what ``load_state`` takes, as JSON can hold it."""
+    def _own_state(self) -> dict[str, Any]:
         return {
-            "trend": asdict(self.trend),
-            "validation_trend": asdict(self._validation_trend),
             "first_wins": list(map(asdict, self.first_wins)),
             "best_returns": list(map(asdict, self.best_returns)),
             "scales": self.scales.largest,
-            "stop": self.stop,
         }
 
     def load_state(self, state: Mapping[str, Any]) -> None:
         """Go on from ``state``."""
-        self.trend = Trend(**state["trend"])
-        self._validation_trend = Trend(**state["validation_trend"])
+        super().load_state(state)
         self.first_wins = [FirstWin(**game) for game in state["first_wins"]]
         self.best_returns = [BestReturns(**game) for game in state["best_returns"]]
         self.scales = RewardScales(state["scales"])
-        self.stop = Stop(*state["stop"]) if state["stop"] else None

@@ -5,12 +5,10 @@ policy is validated once a round.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 from typing import Any, NamedTuple
 
 from pz_agents.training import stopping
-from pz_agents.training.trend import Trend
-from pz_agents.types import Stop, Trajectory
+from pz_agents.types import Trajectory
 
 ROUND = 10
 
@@ -23,17 +21,11 @@ class _Outcome(NamedTuple):
     won: bool
 
 
-class Course:
-    """The evidence of a run in so many ``games``.
-
-    Attributes:
-        stop: why the run need not go on; None while it should.
-    """
+class RoundCourse(stopping.Course):
+    """The course of a language model's run. An entry of its trends is a round."""
 
     def __init__(self, games: int) -> None:
-        self.stop: Stop | None = None
-        self._games = games
-        self._training, self._validation = Trend(), Trend()
+        super().__init__(games)
         self._round: list[_Outcome] = []
 
     def record(self, episodes: Sequence[Trajectory]) -> None:
@@ -46,29 +38,20 @@ class Course:
         playing = _list_outcomes(validated)
         if not (played and playing):
             return
-        self._training.add([one.reward for one in played], [one.won for one in played])
-        wins = [one.won for one in playing]
-        self._validation.add(list(map(float, wins)), wins)
+        self.training.add([one.reward for one in played], [one.won for one in played])
+        self.add_validation([one.won for one in playing])
         if stopping.wins_all(playing):
-            self.stop = stopping.find_solved(playing, self._training, self._games)
+            self.stop = self.find_solved(playing)
         else:
-            trends = self._training, self._validation
-            self.stop = stopping.find_plateau(playing, trends, [_SPAN], ROUND)
+            self.stop = self.find_plateau(playing, [_SPAN], ROUND)
 
-    def state(self) -> dict[str, Any]:
-        """Return the trends, the unfinished round and the stop, in plain values."""
-        return {
-            "training": asdict(self._training),
-            "validation": asdict(self._validation),
-            "round": list(map(list, self._round)),
-            "stop": list(self.stop or ()),
-        }
+    def _own_state(self) -> dict[str, Any]:
+        return {"round": list(map(list, self._round))}
 
     def load_state(self, state: Mapping[str, Any]) -> None:
         """Go on from ``state``."""
-        self._training, self._validation = Trend(**state["training"]), Trend(**state["validation"])
+        super().load_state(state)
         self._round = [_Outcome(*one) for one in state["round"]]
-        self.stop = Stop(*state["stop"]) if state["stop"] else None
 
 
 def _list_outcomes(episodes: Sequence[Trajectory]) -> list[_Outcome]:

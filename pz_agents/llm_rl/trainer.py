@@ -28,7 +28,7 @@ from pz_agents.data.settings import DATA_ENV
 from pz_agents.learner.memory import advice, shortened_context
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, find_first_group
-from pz_agents.llm_rl.course import ROUND, Course
+from pz_agents.llm_rl.course import ROUND, RoundCourse
 from pz_agents.llm_rl.environments import evaluation_in, list_environments
 from pz_agents.llm_rl.episode_metrics import episode_metrics, share_of_identical_groups
 from pz_agents.llm_rl.fresh_start import drop_unused_fresh_model, resolve_fresh_model
@@ -113,7 +113,7 @@ class LanguageModelTrainer(Trainer):
         self.budget = FailureBudget()
         self._signs = RewardSigns()
         self._requests = RequestWarnings()
-        self._course = Course(len(list_environments(settings)))
+        self._course = RoundCourse(len(list_environments(settings)))
         self.done = checkpoint.step_of(resumed) if resumed else 0
         with contextlib.ExitStack() as stack:
             self.store = stack.enter_context(_open_store(folder, resumed, _role(wait)))

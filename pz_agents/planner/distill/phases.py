@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Collector, Played, count_episodes, mean
-from pz_agents.acting.comparison import Validation
+from pz_agents.acting.comparison import Comparison
 from pz_agents.acting.phases import Phase
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.planner.actor import PlannerActor
@@ -23,12 +23,12 @@ from pz_agents.planner.distill.hindsight import fit_tutor
 from pz_agents.planner.distill.imitation import ImitationTrainer
 from pz_agents.planner.distill.recovery import Lesson, play_lessons
 from pz_agents.planner.distill.shortening import read_best, shorten_best
+from pz_agents.planner.distill.state import GUIDED, LEADER
 from pz_agents.planner.distill.student import Student
 from pz_agents.planner.distill.trial import (
+    STOP_Z,
     TASKS,
     Trial,
-    find_leads,
-    is_behind,
     list_seeds,
     play_trial,
 )
@@ -275,8 +275,8 @@ class Teaching(_StudentPhase):
         state.has_caught_up = trial.has_caught_up and (options.stop_early or not state.is_taught)
         state.leader = "llm" if trial.prefers_model else "teacher"
         by_leader = trial.by_model if trial.prefers_model else trial.by_teacher
-        state.outcomes = Validation()
-        state.outcomes.add(0, by_leader[:TASKS], ())
+        state.outcomes = Comparison((LEADER, GUIDED))
+        state.outcomes.add(LEADER, 0, by_leader[:TASKS])
         state.seeds = [one.env_seed for one in by_leader[:TASKS] if one.error is None]
         if trial.by_model:
             state.trial = trial.describe("taught" if state.is_taught else "initial")
@@ -327,9 +327,9 @@ class GuidedSearch(_StudentPhase):
         whole = [episode for episode in collected[0] if episode.error is None]
         metrics = self._planner.learn(self._explorers, whole, step)
         self._student.note_words(whole)
-        state.outcomes.add(0, (), self._compared)
+        state.outcomes.add(GUIDED, 0, self._compared)
         state.end_step(step)
-        lead = mean(find_leads(state.outcomes))
+        lead = mean(state.outcomes.find_leads(GUIDED, over=LEADER))
         return metrics | {"teaching/guides": 1.0, "validation/guided_lead": lead}
 
     def next_stage(self) -> Stage:
@@ -342,9 +342,9 @@ class GuidedSearch(_StudentPhase):
         if not self._settings.stop_early:
             return None
         state = self._student.state
-        leads = find_leads(state.outcomes)
-        lost = sum(not outcome.won for outcome in state.outcomes.prior.values())
-        if is_behind(leads) or lost <= _FEW_LOST:
+        is_behind = state.outcomes.leader(ties_to=GUIDED, z=STOP_Z) == LEADER
+        lost = sum(not outcome.won for outcome in state.outcomes[LEADER].values())
+        if is_behind or lost <= _FEW_LOST:
             return Stop("plateau", "a gain has become unlikely: the guided search cannot lead")
         if state.done >= self._last_step:
             return Stop("plateau", "the guided search has taken its `teaching.guided_steps`")

@@ -1,15 +1,19 @@
 """The stored state of a run whose warm start teaches a language model."""
 
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Literal
 
-from pz_agents.acting.comparison import MIN_LEAD_Z, Validation, is_clear_lead
+from pz_agents.acting.comparison import MIN_LEAD_Z, Comparison
 from pz_agents.acting.policy_files import read_part
-from pz_agents.planner.distill.trial import STOP_Z, find_leads
+from pz_agents.planner.distill.trial import STOP_Z
+from pz_agents.training._run_files import write_json
 
 STATE_FILE = "teaching.json"
 
+
+LEADER, GUIDED = "leader", "guided"
+"""The players that are compared: the trial's leader, and the search with the model."""
 
 _PhaseName = Literal["without model", "teaching", "guided"]
 
@@ -21,7 +25,7 @@ class TeachingState:
     began: the last step before this phase. done: the last step that was learned.
     trial: the last trial's result, in words.
     leader: the better player of the trial, as a ``mode`` of the agent.
-    outcomes: of the leader as ``prior``, and of the search with the model as ``search``.
+    outcomes: of ``LEADER`` and ``GUIDED``.
     seeds: of the tasks of these outcomes.
     has_caught_up: a trial has ended the teaching, as the model plays as well as its teacher.
     """
@@ -32,7 +36,7 @@ class TeachingState:
     trial: str = ""
     is_taught: bool = False
     leader: Literal["teacher", "llm"] = "teacher"
-    outcomes: Validation = field(default_factory=Validation)
+    outcomes: Comparison[str] = field(default_factory=lambda: Comparison((LEADER, GUIDED)))
     seeds: list[int] = field(default_factory=list)
     has_caught_up: bool = False
     has_tutor: bool = False
@@ -41,8 +45,15 @@ class TeachingState:
     def read(cls, policy: Path) -> TeachingState:
         """Return the state that a policy's folder holds."""
         stored = read_part(policy, STATE_FILE)
-        stored["outcomes"] = Validation.of(stored["outcomes"])
-        return cls(**stored)
+        outcomes = stored.pop("outcomes")
+        state = cls(**stored)
+        state.outcomes.load_pair(outcomes, LEADER, GUIDED)
+        return state
+
+    def write(self, policy: Path) -> None:
+        """Write it into a policy's folder."""
+        outcomes = self.outcomes.pair_state(LEADER, GUIDED)
+        write_json(policy / STATE_FILE, asdict(self) | {"outcomes": outcomes})
 
     def end_step(self, step: int, next_phase: _PhaseName | None = None) -> None:
         """Record that ``step`` was learned, and that ``next_phase`` begins after it."""
@@ -55,7 +66,7 @@ class TeachingState:
         """The ``mode`` that plays best."""
         # The networks may have memorised the few tasks that a model has lost in a tie.
         z = STOP_Z if self.seeds and self.leader == "llm" else MIN_LEAD_Z
-        return "guided" if is_clear_lead(find_leads(self.outcomes), z) else self.leader
+        return GUIDED if self.outcomes.leader(ties_to=LEADER, z=z) == GUIDED else self.leader
 
 
 def read_player(policy: Path) -> str:

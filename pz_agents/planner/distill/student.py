@@ -7,7 +7,6 @@ run's last one. The search with the model takes over if it clearly leads on that
 
 import shutil
 from collections.abc import Sequence
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,7 @@ from pz_agents.acting.collector import Collector, Played
 from pz_agents.acting.policy_files import find_start, read_settings
 from pz_agents.models import open_model
 from pz_agents.planner.actor import PlannerActor
-from pz_agents.planner.distill.state import STATE_FILE, TeachingState
+from pz_agents.planner.distill.state import GUIDED, TeachingState
 from pz_agents.planner.distill.trial import find_words
 from pz_agents.planner.guided.settings import GuidedPlannerSettings
 from pz_agents.planner.guided.weights import PriorWeights
@@ -118,7 +117,7 @@ class Student:
         state = self.state
         caveats = [state.trial] if state.trial else []
         if state.player == "llm":
-            reason = ": the search with it had no lead" if state.outcomes.search else ""
+            reason = ": the search with it had no lead" if state.outcomes[GUIDED] else ""
             caveats.append(f"The language model plays alone{reason}.")
         elif state.player == "teacher":
             caveats.append("The run's agent plays without the language model, which gave no lead.")
@@ -127,7 +126,7 @@ class Student:
 
     def save(self, folder: Path) -> None:
         """Write the phase, and a model that differs from `language.model`."""
-        write_json(folder / "policy" / STATE_FILE, asdict(self.state))
+        self.state.write(folder / "policy")
         write_json(folder / _WORDS_FILE, {"words": sorted(self.known_words)})
         if self.tutor and self.state.has_tutor:
             (folder / _TUTOR_FOLDER).mkdir()

@@ -21,12 +21,13 @@ import numpy as np
 
 from pz_agents.acting.actor import BaseActor, Position, PriorActor
 from pz_agents.acting.collector import Collector, Played
-from pz_agents.acting.comparison import Validation, is_clear_lead
-from pz_agents.acting.reward_scales import RewardScales
+from pz_agents.acting.comparison import Comparison, is_clear_lead
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import derive_seed
+
+TEACHER, MODEL = "teacher", "model"
 
 TASKS = 16
 MAX_TASKS = 64
@@ -61,29 +62,44 @@ class Trial:
     are_new: bool = False
     is_pretrained: bool = False
 
-    def compare(self) -> Validation:
-        """Return the outcomes, with the teacher as ``prior`` and the model as ``search``."""
-        outcomes = Validation()
-        outcomes.add(0, self.by_teacher, self.by_model)
-        return outcomes
+    def compare(self) -> Comparison[str]:
+        """Return the outcomes of ``TEACHER`` and ``MODEL``."""
+        comparison = Comparison((TEACHER, MODEL))
+        comparison.add(TEACHER, 0, self.by_teacher)
+        comparison.add(MODEL, 0, self.by_model)
+        return comparison
+
+    @property
+    def leads(self) -> list[float]:
+        """The model's lead in each task that both have played."""
+        return self.compare().find_leads(MODEL, over=TEACHER)
 
     @property
     def has_caught_up(self) -> bool:
         """Whether the model has played at least as well as its teacher."""
-        leads = find_leads(self.compare())
+        leads = self.leads
         return bool(leads) and sum(leads) >= 0
+
+    @property
+    def is_model_behind(self) -> bool:
+        """Whether the teacher leads so clearly that the model need not play on."""
+        return self.compare().leader(ties_to=MODEL, z=STOP_Z) == TEACHER
 
     @property
     def prefers_model(self) -> bool:
         """Whether the model is the better choice for new tasks."""
-        return is_clear_lead(find_leads(self.compare()), STOP_Z) or self._gets_tie
+        return self._is_model_ahead or self._gets_tie
+
+    @property
+    def _is_model_ahead(self) -> bool:
+        return self.compare().leader(ties_to=TEACHER, z=STOP_Z) == MODEL
 
     @property
     def _gets_tie(self) -> bool:
-        leads = find_leads(self.compare())
+        leads = self.leads
         if self.are_new or not self.is_pretrained or not leads:
             return False
-        if is_behind(leads) or is_clear_lead(leads, STOP_Z):
+        if self.is_model_behind or self._is_model_ahead:
             return False
         return bool(np.sign(leads).mean() >= -_TIE_SHARE)
 
@@ -177,21 +193,8 @@ def _play_rounds(
     actor = _TrialActor(settings, prior, usual + _SPARE_VISITS)
     for first in range(0, len(seeds), _ROUND):
         trial.by_model.extend(game.play_tasks(actor, seeds[first : first + _ROUND]))
-        leads = find_leads(trial.compare())
-        if is_behind(leads) or is_clear_lead(leads, _CERTAIN_Z):
+        if trial.is_model_behind or is_clear_lead(trial.leads, _CERTAIN_Z):
             break
-
-
-def find_leads(outcomes: Validation) -> list[float]:
-    """Return the second player's lead in each task, in units of the largest return."""
-    both = (*outcomes.prior.values(), *outcomes.search.values())
-    largest = max((abs(outcome.reward) for outcome in both), default=0.0)
-    return outcomes.find_leads(RewardScales([largest]))
-
-
-def is_behind(leads: Sequence[float]) -> bool:
-    """Return whether a player with these ``leads`` is so far behind that it need not play on."""
-    return is_clear_lead([-lead for lead in leads], STOP_Z)
 
 
 def _count_visits(positions: Iterable[Position]) -> int:

@@ -7,14 +7,14 @@ episodes. ``acting/course.py`` shares out random play, and ends the run.
 """
 
 import math
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from collections.abc import Sequence
 from pathlib import Path
 
 from pz_agents.acting.collector import Collector, Played, mean
-from pz_agents.acting.comparison import Validation, is_clear_lead, win_rate
-from pz_agents.acting.course import Course, list_validation_seeds
+from pz_agents.acting.comparison import Comparison, win_rate
+from pz_agents.acting.course import SearchCourse, list_validation_seeds
 from pz_agents.acting.phases import Phase
+from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.models.size import SMALL_MODEL, count_parameters
 from pz_agents.planner.guided.prior import PlannerPrior
 from pz_agents.planner.guided.settings import GuidedPlannerSettings
@@ -44,15 +44,22 @@ in tasks with new words. A pretrained model then gets the ties, as in ``distill/
 _FILE = "validated_search.json"
 
 
-def choose_weight(leads: Mapping[float, Sequence[float]], *, gets_ties: bool) -> float:
-    """Return the weight that plays; ``leads`` are each one's over the lowest, task by task.
+def choose_weight(
+    comparison: Comparison[float], scales: RewardScales | None = None, *, gets_ties: bool
+) -> float:
+    """Return the weight that plays: the lowest, unless another clearly leads it.
 
     With ``gets_ties``, the prior needs no lead, and only must not trail.
     """
-    clear = (weight for weight in leads if is_clear_lead(leads[weight], _LEAD_Z))
-    if leading := [weight for weight in clear if mean(leads[weight]) >= _MIN_LEAD]:
-        return max(leading, key=lambda weight: mean(leads[weight]))
-    return max(weight for weight in leads if mean(leads[weight]) >= 0) if gets_ties else min(leads)
+    lowest = min(comparison.players)
+    leader = comparison.leader(ties_to=lowest, z=_LEAD_Z, min_lead=_MIN_LEAD, scales=scales)
+    if leader != lowest or not gets_ties:
+        return leader
+    return max(
+        weight
+        for weight in comparison.players
+        if mean(comparison.find_leads(weight, over=lowest, scales=scales)) >= 0
+    )
 
 
 class ValidatedSearch(Phase):
@@ -69,16 +76,16 @@ class ValidatedSearch(Phase):
     ) -> None:
         assert isinstance(prior.weights, ChosenWeight)
         self._settings, self._planner, self._prior = settings, planner, prior
-        self._weight, self._course = prior.weights, Course(len(settings.games))
+        self._weight, self._course = prior.weights, SearchCourse(len(settings.games))
         self._is_pretrained = count_parameters(settings.prior_settings.model) >= SMALL_MODEL
-        # Each compares its weight, as `search`, with the lowest, as `prior`.
-        self._validations = {weight: Validation() for weight in sorted(settings.prior_weights)}
+        self._comparison = Comparison(sorted(settings.prior_weights))
+        self._weights = self._comparison.players
         self._played: dict[float, list[list[Played]]] = {}
         if resumed and (resumed / _FILE).is_file():
             state = read_json(resumed / _FILE)
             self._course.load_state(state)
-            stored = map(Validation.of, state["validations"])
-            self._validations = dict(zip(self._validations, stored, strict=True))
+            for weight, pair in zip(self._weights, state["validations"], strict=True):
+                self._comparison.load_pair(pair, self._weights[0], weight)
 
     @property
     def extra_episodes(self) -> list[Played]:
@@ -91,7 +98,7 @@ class ValidatedSearch(Phase):
         if (step - 1) % _PERIOD == 0:
             count = min(math.ceil(_VALIDATION_SHARE * _PERIOD * self._episodes_per_step), TASKS)
             seeds = list_validation_seeds(self._settings.seed, step // _PERIOD, count)
-            for weight in self._validations:
+            for weight in self._weights:
                 self._played[weight] = [self._validate(game, seeds, weight) for game in games]
         self._course.share_out([game.actor for game in games])
         return [game.collect(step) for game in games]
@@ -107,22 +114,22 @@ class ValidatedSearch(Phase):
 
     def learn(self, collected: Sequence[Sequence[Played]], step: int) -> dict[str, float]:
         """After a validation, choose the prior's weight and decide whether the run goes on."""
-        course, lowest = self._course, min(self._validations)
+        course, comparison, lowest = self._course, self._comparison, self._weights[0]
         episodes, _ = course.record(collected)
         course.stop = None
         if not self._played:
             return {}
-        for weight, validation in self._validations.items():
-            for number, played in enumerate(self._played[weight]):
-                validation.add(number, self._played[lowest][number], played)
-        leads = {key: one.find_leads(course.scales) for key, one in self._validations.items()}
-        knows_tasks = win_rate(self._validations[lowest].search) >= _KNOWN_SHARE
-        chosen = choose_weight(leads, gets_ties=self._is_pretrained and knows_tasks)
-        self._weight.chosen, playing = chosen, self._validations[chosen].search
-        metrics = {"train/prior_weight": chosen, "validation/prior_lead": mean(leads[max(leads)])}
+        for weight, by_game in self._played.items():
+            for number, played in enumerate(by_game):
+                comparison.add(weight, number, played)
+        gets_ties = self._is_pretrained and win_rate(comparison[lowest]) >= _KNOWN_SHARE
+        chosen = choose_weight(comparison, course.scales, gets_ties=gets_ties)
+        self._weight.chosen, playing = chosen, comparison[chosen]
+        leads = comparison.find_leads(self._weights[-1], over=lowest, scales=course.scales)
+        metrics = {"train/prior_weight": chosen, "validation/prior_lead": mean(leads)}
         whole = [one for played in self._played[chosen] for one in played if one.error is None]
         for first in range(min(_PERIOD, len(whole))):  # the spans of a trend count steps
-            course.record_validation(whole[first::_PERIOD])
+            course.add_validation([episode.won for episode in whole[first::_PERIOD]])
         if whole and all(episode.success is not None for episode in whole):
             metrics["validation/success"] = win_rate(playing)
         if episodes:
@@ -137,5 +144,6 @@ class ValidatedSearch(Phase):
 
     def save(self, folder: Path) -> None:
         """Write the phase into a checkpoint."""
-        validations = list(map(asdict, self._validations.values()))
+        lowest = self._weights[0]
+        validations = [self._comparison.pair_state(lowest, weight) for weight in self._weights]
         write_json(folder / _FILE, self._course.state() | {"validations": validations})

@@ -1,7 +1,8 @@
 """The state and the rules of the two phases of a run with a warm start (``phases.py``).
 
 1. The warm start plays every episode, and learns.
-2. It is frozen, and guides the search. Some of each step's episodes go to a validation.
+2. It is frozen, and guides the search. Both also play a few validation tasks, without exploring.
+   The warm start plays each once, and the search plays them in a cycle.
 
 A step has the same number of episodes in both, so every budget counts them all. A phase ends early
 once its returns have stopped rising. Only training tasks decide anything. Both phases leave
@@ -17,8 +18,8 @@ from statistics import fmean
 
 from pz_agents.acting.actor import BaseActor, Choice
 from pz_agents.acting.collector import Collector, Played
-from pz_agents.acting.comparison import Validation, is_clear_lead, win_rate
-from pz_agents.acting.course import FRUITLESS_SPAN, Course, list_validation_seeds
+from pz_agents.acting.comparison import Comparison, win_rate
+from pz_agents.acting.course import FRUITLESS_SPAN, SearchCourse, list_validation_seeds
 from pz_agents.acting.first_win import is_random
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.warm_start_settings import WarmStartSettings
@@ -37,6 +38,8 @@ from pz_envs.seeding import derive_seed, generator
 
 _WARM_SPAN = 12
 """The span of ``Trend`` in the first phase."""
+
+_WARM_START, _SEARCH = "warm start", "search"
 
 _SAMPLED_INSTRUCTIONS = 16
 _PHASE_FILE, _LEARNER_FILE = "warm_start_phase.json", "warm_start_learner.safetensors"
@@ -76,7 +79,8 @@ class WarmStart:
         self.policy = WarmPolicy.load(resumed / "policy") if resumed else self._begin(start)
         self._learner = WarmLearner(self.policy, options, settings.max_turns)
         self._progress = _Progress(is_learning=options.steps > 0)
-        self._course, self._validation = Course(len(settings.games)), Validation()
+        self._course = SearchCourse(len(settings.games))
+        self._comparison = Comparison((_WARM_START, _SEARCH))
         self._by_prior: list[list[Played]] = []
         self._by_search: list[list[Played]] = []
         if resumed:
@@ -123,7 +127,7 @@ class WarmStart:
         """Return why the warm start plays alone, for the verdict; nothing if the search plays."""
         if not self.policy.plays_alone:
             return []
-        if tasks := len(self._validation.search):
+        if tasks := len(self._comparison[_SEARCH]):
             other = "search" if self._progress.searches else "critic"
             return [
                 f"The warm start plays alone: the {other} had no lead in {tasks} training tasks."
@@ -156,7 +160,7 @@ class WarmStart:
         self._by_prior, self._by_search, collected = [], [], []
         seeds = list_validation_seeds(self._settings.seed, step, self._count_validation_tasks())
         for number, game in enumerate(games):
-            new = self._validation.list_new(number, seeds)
+            new = self._comparison.list_unplayed(_WARM_START, number, seeds)
             self._by_prior.append(game.play_tasks(self.build_actor(), new))
             self._by_search.append(game.play_tasks(build_search(game), seeds))
             collected.append(game.collect(step, spent=self._by_prior[-1] + self._by_search[-1]))
@@ -190,7 +194,7 @@ class WarmStart:
             self._hand_over(
                 step, "has taken its `warm_start.steps` (--from trains it on)", was_cut=True
             )
-        elif self._options.stop_early and self._course.trend.is_solved:
+        elif self._options.stop_early and self._course.training.is_solved:
             self._hand_over(step, "wins nearly every episode")
         elif self._options.stop_early and self._is_stuck():
             self._hand_over(step, "has stopped gaining")
@@ -199,8 +203,8 @@ class WarmStart:
     def _is_stuck(self) -> bool:
         course = self._course
         if all(game.has_found_nothing and game.is_settled for game in course.first_wins):
-            return not course.trend.is_rising(FRUITLESS_SPAN)
-        return course.trend.has_plateau(_WARM_SPAN)
+            return not course.training.is_rising(FRUITLESS_SPAN)
+        return course.training.has_plateau(_WARM_SPAN)
 
     def _hand_over(self, step: int, reason: str, *, was_cut: bool = False) -> None:
         self.policy.is_prior = not all(game.has_found_nothing for game in self._course.first_wins)
@@ -218,41 +222,44 @@ class WarmStart:
 
         ``is_memorized``: its wins may rest on a record of the training tasks, not on its networks.
         """
-        validation = self._validation
+        comparison, scales = self._comparison, self._course.scales
         episodes, _ = self._course.record(collected)
         for number in range(len(collected)):
-            validation.add(number, self._by_prior[number], self._by_search[number])
-        leads = validation.find_leads(self._course.scales)
-        self.policy.plays_alone = bool(leads) and not is_clear_lead(leads)
-        if not self.policy.is_prior:  # then a tie goes to the search
-            self.policy.plays_alone = is_clear_lead([-lead for lead in leads])
+            comparison.add(_WARM_START, number, self._by_prior[number])
+            comparison.add(_SEARCH, number, self._by_search[number])
+        leads = comparison.find_leads(_SEARCH, over=_WARM_START, scales=scales)
+        # The warm start is cheaper, so it gets the ties, unless it is no better than random play.
+        ties_to = _WARM_START if leads and self.policy.is_prior else _SEARCH
+        player = comparison.leader(ties_to=ties_to, scales=scales)
+        self.policy.plays_alone = player == _WARM_START
+        wins = {name: win_rate(comparison[name]) for name in comparison.players}
         metrics = {"warm_start/plays_alone": float(self.policy.plays_alone)}
         by_search = [one for played in self._by_search for one in played if one.error is None]
         if leads and by_search:
-            self._course.record_validation(by_search)
+            self._course.add_validation([episode.won for episode in by_search])
             self._progress.searches = any(
                 _is_searched(choice) for one in by_search for choice in one.choices
             )
             metrics["validation/searches"] = float(self._progress.searches)
             metrics["validation/search_lead"] = fmean(leads)
             if all(episode.success is not None for episode in by_search):
-                metrics["validation/search_success"] = win_rate(validation.search)
-                metrics["validation/warm_start_success"] = win_rate(validation.prior)
+                metrics["validation/search_success"] = wins[_SEARCH]
+                metrics["validation/warm_start_success"] = wins[_WARM_START]
         if episodes:
-            is_alone = self.policy.plays_alone
             self._course.stop = self._course.find_stop(
                 episodes,
-                validation.prior if is_alone else validation.search,
+                comparison[player],
                 is_memorized=is_memorized,
-                warm_start_wins=win_rate(validation.prior),
-                plays_alone=is_alone,
+                warm_start_wins=wins[_WARM_START],
+                plays_alone=self.policy.plays_alone,
             )
         return metrics
 
     def save(self, folder: Path) -> None:
         """Write the warm start and the phase into a checkpoint."""
         self.policy.save(folder / "policy")
-        state = {"progress": asdict(self._progress), "validation": asdict(self._validation)}
+        compared = self._comparison.pair_state(_WARM_START, _SEARCH)
+        state = {"progress": asdict(self._progress), "validation": compared}
         write_json(folder / _PHASE_FILE, state | self._course.state())
         if self.is_learning:
             self._learner.save(folder / _LEARNER_FILE)
@@ -261,7 +268,7 @@ class WarmStart:
         state = upgrade_warm_start_phase(read_json(folder / _PHASE_FILE), len(self._settings.games))
         self._progress = _Progress(**state["progress"])
         self._course.load_state(state)
-        self._validation = Validation.of(state["validation"])
+        self._comparison.load_pair(state["validation"], _WARM_START, _SEARCH)
         if self.is_learning:
             self._learner.load(folder / _LEARNER_FILE)
 

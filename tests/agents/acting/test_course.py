@@ -7,7 +7,7 @@ import pytest
 
 from pz_agents.acting.collector import Played
 from pz_agents.acting.comparison import Outcome
-from pz_agents.acting.course import Course
+from pz_agents.acting.course import SearchCourse
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.migrate import upgrade_warm_start_phase
 from pz_agents.training.stopping import TASKS
@@ -22,11 +22,11 @@ def play(wins, count):
 
 def follow(curve, **facts):
     """Return the step at which a run with these win rates ends, and why."""
-    course = Course(1)
+    course = SearchCourse(1)
     for step, wins in enumerate(curve, 1):
         episodes, _ = course.record([play(wins, 32)])
         validated = play(wins, TASKS)
-        course.record_validation(validated)
+        course.add_validation([episode.won for episode in validated])
         playing = {str(n): Outcome(0, one.rewards[0], one.won) for n, one in enumerate(validated)}
         if stop := course.find_stop(episodes, playing, **facts):
             return step, stop
@@ -55,7 +55,7 @@ def test_plateau_needs_more_steps_the_more_is_lost(facts):
 
 
 def test_stop_survives_a_checkpoint():
-    course, resumed = Course(1), Course(1)
+    course, resumed = SearchCourse(1), SearchCourse(1)
     _, course.stop = follow([1.0])
     resumed.load_state(json.loads(json.dumps(course.state())))
     assert resumed.stop.reason == "solved"
@@ -64,7 +64,8 @@ def test_stop_survives_a_checkpoint():
 @pytest.mark.parametrize("has_ended", [True, False])
 def test_search_of_format_13_keeps_its_end_and_its_trend(has_ended):
     progress = {"is_learning": False, "has_search_ended": has_ended, "returns": [[1]], "wins": []}
-    state, course = upgrade_warm_start_phase({"progress": progress, "scales": []}, 1), Course(1)
+    state = upgrade_warm_start_phase({"progress": progress, "scales": []}, 1)
+    course = SearchCourse(1)
     course.load_state(state)
-    assert (state["progress"], course.trend.returns) == ({"is_learning": False}, [[1]])
+    assert (state["progress"], course.training.returns) == ({"is_learning": False}, [[1]])
     assert bool(course.stop) == has_ended

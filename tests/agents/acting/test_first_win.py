@@ -9,11 +9,9 @@ from typer.testing import CliRunner
 from pz_agents import load_agent, play_held_out
 from pz_agents.acting.actor import RANDOM_PLAY
 from pz_agents.acting.collector import Played
-from pz_agents.acting.comparison import Validation
 from pz_agents.acting.first_win import FirstWin
 from pz_agents.acting.loop_trial import LoopTrial
 from pz_agents.acting.returns import BestReturns
-from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.algorithms import find_trainer
 from pz_agents.cli import app
 from pz_agents.training.ending import Ending, advise_training_on, read_ending
@@ -182,18 +180,6 @@ def test_rewards_decide_whether_wins_pay(win, defeat, pays):
     best.add(win, won=True)
     best.add(defeat, won=False)
     assert best.wins_pay == pays
-
-
-@pytest.mark.parametrize(("win", "lead"), [((-0.5, 0.25), 0.75), ((0.0, -0.25), -0.25)])
-def test_validation_counts_a_wins_prize(win, lead):
-    validation = Validation()
-    validation.add(0, [Played(rewards=(0.0,))], [Played(rewards=win, success=True)])
-    assert validation.find_leads(RewardScales([1.0])) == [lead]
-
-
-def test_validation_of_format_9_keeps_its_bonus():
-    stored = {"prior": {"0/0": [0, 0.0, False]}, "search": {"0/0": [0, -0.25, True]}}
-    assert Validation.of(stored).find_leads(RewardScales([1.0])) == [0.75]
 
 
 @pytest.mark.parametrize("terminated", [True, False])

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from pz_agents.algorithms.rows import TrainRow
-from pz_agents.llm_rl.course import ROUND, Course
+from pz_agents.llm_rl.course import ROUND, RoundCourse
 from pz_agents.llm_rl.win_replay import WinReplay
 from pz_agents.training.stopping import TASKS
 
@@ -69,12 +69,12 @@ def test_wins_survive_a_checkpoint(steps, tmp_path):
 
 def follow(curve, validate=lambda share: play(share, TASKS)):
     """Return the step at which a run with these win rates ends; it is resumed at every step."""
-    course = Course(1)
+    course = RoundCourse(1)
     for step, share in enumerate(curve, 1):
         course.record(play(share, 64))
         if step % ROUND == 0:
             course.end_round(validate(share))
-        state, course = course.state(), Course(1)
+        state, course = course.state(), RoundCourse(1)
         course.load_state(state)
         if course.stop:
             return step, course.stop

@@ -5,6 +5,9 @@ from contextlib import closing
 import numpy as np
 import pytest
 
+from pz_agents.acting.collector import Played
+from pz_agents.acting.comparison import Comparison
+from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.planner.guided.learned_prior import LearnedPrior
 from pz_agents.planner.guided.opening import build_head
@@ -119,7 +122,11 @@ def test_stored_head_keeps_what_it_reads(tmp_path):
     ],
 )
 def test_prior_needs_a_clear_lead_or_a_tie_that_is_its_due(leads, gets_ties, weight):
-    assert choose_weight({0: [0] * 48, 1: leads}, gets_ties=gets_ties) == weight
+    comparison = Comparison((0, 1))
+    for player, rewards in (0, [0] * 48), (1, leads):
+        played = [Played(rewards=(reward,), env_seed=seed) for seed, reward in enumerate(rewards)]
+        comparison.add(player, 0, played)
+    assert choose_weight(comparison, RewardScales([1.0]), gets_ties=gets_ties) == weight
 
 
 def test_helpful_prior_earns_its_weight(tmp_path):
