@@ -9,12 +9,29 @@ it and the others wait.
 """
 
 from collections.abc import Callable
-from typing import cast
+from typing import Any, cast
 
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import require
 
 numba = require("numba", "pz-agents[search]")
+
+
+class _Kernel(numba.core.registry.CPUDispatcher):  # type: ignore[misc, name-defined]
+    """A compiled function that lets the exception of a signal's handler through.
+
+    numba runs Python code for each array that it returns, so a signal that came during the kernel
+    is handled there. If the arrays form a tuple, numba goes on, and ends in a ``SystemError``.
+    """
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return super().__call__(*args, **kwargs)
+        except SystemError as error:
+            cause: BaseException = error
+            while isinstance(cause, SystemError) and cause.__cause__ is not None:
+                cause = cause.__cause__
+        raise cause from None
 
 
 def compile_kernel[Function: Callable[..., object]](
@@ -37,6 +54,8 @@ def compile_kernel[Function: Callable[..., object]](
             no_cfunc_wrapper=True,
             no_cpython_wrapper=is_helper,
         )(function)
+        if numba.extending.is_jitted(kernel):  # with NUMBA_DISABLE_JIT it is the function
+            kernel.__class__ = _Kernel
         try:
             from pz_agents.cpu._numba_cache import attach_cache
 

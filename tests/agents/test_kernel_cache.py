@@ -1,16 +1,20 @@
 """Kernels work whatever happens to their cache on disk."""
 
 import errno
+import signal
 import sys
 import threading
 import time
 from types import ModuleType
 
+import numpy as np
 import pytest
 
 numba = pytest.importorskip("numba")
 
 from pz_agents.cpu import _numba_cache  # noqa: E402
+from pz_agents.cpu.kernel_cache import compile_kernel  # noqa: E402
+from pz_agents.interrupt import Terminated  # noqa: E402
 from pz_agents.training.progress import Progress  # noqa: E402
 from pz_envs.files import locked  # noqa: E402
 
@@ -107,3 +111,31 @@ def test_kernels_compile_without_numbas_class(load, name, monkeypatch, caplog):
     assert (load(1)(1), load(5)(1)) == (2, 6)
     [warning] = caplog.messages
     assert name in warning
+
+
+def test_signal_during_a_kernel_raises_its_own_exception(tmp_path, monkeypatch):
+    monkeypatch.setattr(numba.config, "CACHE_DIR", str(tmp_path))
+
+    @compile_kernel()
+    def two_arrays(size):
+        roots = np.empty(size)
+        for index in range(size):
+            roots[index] = index**0.5
+        return roots, np.empty(1)
+
+    def terminate(*_):
+        raise Terminated
+
+    def compute_until_signal():
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0.002)
+        while True:
+            two_arrays(1_000_000)
+
+    two_arrays(1)
+    before = signal.signal(signal.SIGVTALRM, terminate)
+    try:
+        for _ in range(5):
+            with pytest.raises(Terminated):
+                compute_until_signal()
+    finally:
+        signal.signal(signal.SIGVTALRM, before)
