@@ -1,9 +1,14 @@
-"""A prior: what a language model thinks of a state's commands, asked at the root of every search.
+"""A language model's scores of a state's commands: the prior at the root of every search.
 
-How it is asked: before each search, ``Actor`` gives ``score_actions`` the inputs of all live
-episodes and mixes the scores that come back into the roots' policies. What fails has no scores and
-is counted (``failures.py``): the search then goes by the world model alone. Where the model is
-trained, ``decision`` turns a stored turn into what it learns from. Where a game has no list,
+    score(a) = mean over the tokens t of the command a of log p(t | prompt, earlier tokens)
+
+This is the prior of PriorZero (arXiv 2605.12289, 2026), whose mean also has the constant label
+"Action:". The command's terminator is one of its tokens. `reduction=sum` takes their sum.
+
+Before each search, ``Actor`` gives ``score_actions`` the inputs of all live episodes, and the root
+policy mixes the scores into the world model's policy. A failed state has no scores and is counted
+(``failures.py``): the search then goes by the world model alone. Where the model is trained,
+``decision`` turns a stored turn into what it learns from. Where a game has no list,
 ``proposals.py`` first lets ``propose`` write one.
 
 To add another prior, write a subclass of ``LanguagePrior``, with its own ``score_actions``, and
@@ -82,9 +87,9 @@ _logger = logging.getLogger(__name__)
 class Decision:
     """One stored turn, ready to be learned from; ``LanguagePrior.decision`` makes it.
 
-    prefix_ids: [P] what the model saw. candidates: A of [N_k] ids, terminators included.
+    prefix_ids: [P] the prompt's tokens. candidates: A of [N_k] ids, terminators included.
     visits: [A] shares or counts of the search's visits; all 0: nothing to imitate here.
-    played: place of the command that was played.
+    played: the index of the command that was played.
     advantage: of playing it: the reward, or z - v.
     ranking: the ids of a ranked list to imitate instead (``RankingPrior``); None: the visits.
     thought_tokens: how many of the last ``prefix_ids`` are the model's thought and its closing.
@@ -150,9 +155,9 @@ class LanguagePrior:
         for attempt in range(self.settings.tries):
             if not waiting or (attempt and time.monotonic() - began > self.settings.seconds):
                 break
-            answers = self._attempt([moments[number] for number in waiting], attempt)
-            for number, answer in zip(waiting, answers, strict=True):
-                prior_outputs[number], retries[number] = answer, attempt
+            attempted = self._attempt([moments[number] for number in waiting], attempt)
+            for number, prior_output in zip(waiting, attempted, strict=True):
+                prior_outputs[number], retries[number] = prior_output, attempt
             waiting = [number for number in waiting if prior_outputs[number].scores is None]
         latency = (time.monotonic() - began) / max(len(moments), 1)
         judged = []
@@ -221,7 +226,7 @@ class LanguagePrior:
         return [reply.partition("\n")[0]]
 
     def clear_caches(self) -> None:
-        """Forget all scores, and what the model has read."""
+        """Forget the remembered scores, and clear the model's KV cache."""
         self._remembered.clear()
         if clear := getattr(self.model, "clear_caches", None):
             clear()
@@ -356,7 +361,7 @@ class LanguagePrior:
     def _catch[Result](
         self, call: Callable[..., Result], *arguments: Any, warns: bool = True
     ) -> Result | None:
-        """Return what ``call`` returns, None where the model fails; the first failure is logged."""
+        """Return the result of ``call``; None if the model fails. Log the first failure."""
         try:
             return call(*arguments)
         except EngineStartError, InfraError:
@@ -370,7 +375,7 @@ class LanguagePrior:
             return None
 
     def _ask(self, prior_input: PriorInput) -> Ids:
-        """Return what the model reads before it writes or is scored."""
+        """Return the prompt that the model reads before it writes or is scored."""
         if not self.settings.reasoning:
             return self.prefix(prior_input)
         opening = begin_reply(self.model, REASONING)
@@ -390,7 +395,7 @@ class LanguagePrior:
         return ActionScores(self._score(prefix, commands), prefix, {"cut": float(cut)}, reply.text)
 
     def _scored_prefix(self, prompt: Ids, reply: Completion | None) -> Ids:
-        """Return what commands are scored behind: the prompt, and the thoughts in ``reply``."""
+        """Return the prefix of scored commands: the prompt, and the thoughts in ``reply``."""
         if reply is None:
             return prompt
         ids, text = reply.token_ids, self.model.decode(reply.token_ids)
@@ -454,7 +459,7 @@ class RankingPrior(LanguagePrior):
         self._writes = True
 
     def prefix(self, moment: PriorInput) -> Ids:
-        """Return the ids of the prompt; see ``LanguagePrior``."""
+        """Return the ids of the prompt that asks for a ranked list."""
         return self._list_prompt(moment, top=self.settings.top)
 
     def candidates(self, commands: Sequence[str]) -> list[Ids]:
@@ -464,7 +469,7 @@ class RankingPrior(LanguagePrior):
     def decision(
         self, prefix: Ids, commands: Sequence[str], visits: Floats, played: int, advantage: float
     ) -> Decision:
-        """Return a stored turn with the list of the most visited; see ``LanguagePrior``."""
+        """Return a stored turn whose target is the ranked list of the most visited commands."""
         order = np.argsort(-np.asarray(visits), kind="stable")[: self.settings.top]
         best = [commands[place] for place in order if visits[place] > 0]
         lines = "\n".join(f"{rank}. {command}" for rank, command in enumerate(best, start=1))
@@ -528,7 +533,7 @@ class TranscriptPrior(LanguagePrior):
     """
 
     def prefix(self, moment: PriorInput) -> Ids:
-        """Return the ids of the longest transcript that fits; see ``LanguagePrior``."""
+        """Return the ids of the longest transcript that fits into the model's context."""
         room = self.model.max_context - self._longest(moment.commands)
         return fit_transcript(self.model, self._shown(moment), room)[1]
 
@@ -551,7 +556,7 @@ class OwnPromptPrior(LanguagePrior):
         self.writer = OwnPrompt(model, settings.model, settings.template)
 
     def prefix(self, moment: PriorInput) -> Ids:
-        """Return the ids of the episode's conversation so far; see ``LanguagePrior``."""
+        """Return the ids of the episode's conversation so far."""
         return self.writer.prompt_ids(moment, self._longest(self.replies(moment)))
 
     def replies(self, moment: PriorInput) -> tuple[str, ...]:

@@ -1,10 +1,18 @@
-"""PriorZero: a search in a learned world model, with a prior at its root.
+"""PriorZero (arXiv 2605.12289, 2026): UniZero's MCTS with a language model's prior at the root.
 
-This package exports the parts that users can replace: prior, root policy, encoder and targets.
+The paper's algorithm, in reading order:
 
-``prior`` asks the language model. ``trainer`` adds it to UniZero's step, on the schedule of
-``phases``. It is trained on what the searches found (``targets``, ``language``), or by ``ppo/``.
-``proposals`` makes the lists that a game lacks. ``text/`` has the planner's world model instead.
+1. ``unizero/trainer.py``: one step, which plays and then updates both models.
+2. ``priors/language.py``: the language model scores a state's commands.
+3. ``unizero/root.py``: these scores are mixed with the world model's policy.
+4. ``unizero/actor.py``: one turn of many episodes.
+5. ``search/mcts.py``: the tree search.
+6. ``worldmodel/learner.py``: the world model's loss.
+7. ``priors/training/loss.py``: the language model's loss.
+
+``trainer.py`` and ``agent.py`` open the language model for that step. pz's own variants are in
+``heads/`` (`improve`), ``go_explore/`` (`adventure`) and ``planner/guided/`` (`text`). ``ppo/``
+trains the language model by PPO. This package exports the parts that users can replace.
 """
 
 import importlib

@@ -1,4 +1,7 @@
-"""The search: many roots at once, over any model that can be stepped in batches.
+"""MCTS from many roots at once, over any model that can be stepped in batches.
+
+A descent follows MuZero's PUCT rule (Schrittwieser et al., arXiv 1911.08265), or Gumbel MuZero's
+(Danihelka et al., 2022). ``SearchSettings.rule`` has the formulas.
 
 ``Mcts`` owns the tree and knows no environment: a model is asked, once a wave, about one new
 leaf a root, each named by integer handles under which it may keep what it likes. A root's prior is
@@ -36,7 +39,7 @@ _LEAST_SHARE = 0.1
 
 
 class SearchSettings(Settings):
-    """How a search descends and how long."""
+    """The selection rule of MCTS, and the size of a search."""
 
     simulations: int = Field(default=25, ge=1, le=100_000)
     """Simulations per root; each ends at one new leaf, or at a node without actions."""
@@ -64,7 +67,7 @@ class SearchSettings(Settings):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Roots:
-    """Where trees begin; the actions of all roots lie one after another.
+    """The roots of a batch of trees; the actions of all roots lie one after another.
 
     prior: [E] probabilities, each root's summing to 1; they are searched with unchanged.
     counts: [B] how many actions each root has; a root with none is not searched.
@@ -97,7 +100,7 @@ class Leaves(NamedTuple):
 
 
 class Expansion(NamedTuple):
-    """What a model says of a wave's leaves.
+    """A model's predictions for the leaves of one wave.
 
     reward: [M] of the step into the leaf.
     discount: [M] of the leaf's value; 0 where the episode ended.
@@ -118,7 +121,7 @@ _NOTHING = Expansion(np.zeros(0), np.zeros(0), np.zeros(0), np.zeros(0), np.zero
 
 
 class SearchModel(Protocol):
-    """What can be searched over."""
+    """A model that MCTS can search: it predicts the result of an action in a node."""
 
     def step(self, leaves: Leaves) -> Expansion | None:
         """Take each leaf's action in its parent; remember what is needed under its handle.
@@ -130,7 +133,7 @@ class SearchModel(Protocol):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SearchResult:
-    """What the search found; root b's actions lie at ``slice(offsets[b], offsets[b + 1])``.
+    """The statistics of the searched roots. ``at`` finds one root's actions in the flat arrays.
 
     offsets: [B + 1].
     prior: [E] as it was given and as the tree holds it.
@@ -152,15 +155,15 @@ class SearchResult:
     simulations: int
 
     def at(self, root: int) -> slice:
-        """Return where a root's actions lie in the flat arrays."""
+        """Return the slice of the flat arrays that has a root's actions."""
         return slice(int(self.offsets[root]), int(self.offsets[root + 1]))
 
 
 class Mcts:
-    """Searches; keeps its memory between searches, so use one a thread.
+    """Monte Carlo tree search. It reuses its arrays between searches, so use one in each thread.
 
     Args:
-        settings: how to descend, and how often.
+        settings: the selection rule, and the number of simulations.
         seconds: wall clock after which no wave begins; None: ``settings.seconds``.
     """
 
@@ -200,7 +203,7 @@ class Mcts:
         """Search from all roots.
 
         Args:
-            roots: where to begin.
+            roots: the priors and values that the trees begin with.
             model: is stepped once a wave, with a batch of leaves.
             generators: one a root; ``lightzero`` needs them, and ``gumbel`` searches without noise
                 where there are none.
@@ -423,7 +426,7 @@ def softmax(scores: NDArray[np.floating], temperature: float = 1.0) -> Floats:
 def mix_prior(
     world: Floats, language: NDArray[np.floating] | None, settings: PriorSettings
 ) -> Floats:
-    """Return the root prior.
+    """Return the root's prior, (1 - w) world + w softmax(language) (PriorZero, arXiv 2605.12289).
 
     Args:
         world: [A] the world model's policy, probabilities.
@@ -462,7 +465,7 @@ def check_scores(scores: NDArray[np.floating], commands: int) -> None:
 
 
 def add_noise(prior: Floats, generator: np.random.Generator, settings: PriorSettings) -> Floats:
-    """Return (1 - w) prior + w Dirichlet(alpha); what has fewer than two actions is unchanged."""
+    """Return MuZero's noisy prior, (1 - w) prior + w Dirichlet(alpha); one action gets no noise."""
     weight = settings.noise_weight
     if weight == 0.0 or len(prior) < 2:
         return prior
@@ -471,9 +474,9 @@ def add_noise(prior: Floats, generator: np.random.Generator, settings: PriorSett
 
 
 def visit_policy(visits: Floats, temperature: float) -> Floats:
-    """Return visits^(1 / temperature), normalised; temperature 0 shares 1 among the most visited.
+    """Return MuZero's policy of play: visits^(1 / temperature), normalised.
 
-    Where nothing was visited it is uniform.
+    Temperature 0 shares 1 among the most visited. Where nothing was visited it is uniform.
     """
     if len(visits) == 0:
         return np.zeros(0)
@@ -489,13 +492,13 @@ def visit_policy(visits: Floats, temperature: float) -> Floats:
 
 
 def entropy(policy: Floats) -> float:
-    """Return the entropy in nats."""
+    """Return the entropy of a policy, in nats."""
     positive = policy[policy > 0.0]
     return max(0.0, float(-(positive * np.log(positive)).sum()))
 
 
 def root_statistics(prior: Floats, visits: Floats) -> dict[str, float]:
-    """Return what a log wants to know of one searched root; nothing for a root without visits.
+    """Return the metrics of one searched root; none for a root without visits.
 
     ``prior_entropy`` and ``visit_entropy`` in nats; ``agreement`` 1 where the prior's favourite is
     among the most visited; ``overlap`` the probability mass that prior and visits share (0..1).
@@ -515,7 +518,7 @@ def root_statistics(prior: Floats, visits: Floats) -> dict[str, float]:
 def root_notes(
     commands: Sequence[str], visits: Floats, prior: Floats
 ) -> dict[str, dict[str, float]]:
-    """Return what a viewer shows of a root: ``visits`` and ``prior`` of each visited command."""
+    """Return a root's notes for the viewer: ``visits`` and ``prior`` of each visited command."""
     tried = [place for place in range(len(commands)) if visits[place] > 0]
     return {
         "visits": {commands[place]: int(visits[place]) for place in tried},

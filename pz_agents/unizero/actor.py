@@ -43,10 +43,10 @@ class Actor(SearchActor):
 
     Args:
         slots: episodes alive at once.
-        explore: noise and sampling.
+        explore: whether roots get noise, and commands are drawn from the visits.
         commands: the commands, by number, that may be offered below a root from the beginning.
-        prior: the language model's; None: the world model plays alone.
-        alone: the language model plays alone.
+        prior: scores the commands at each root; None: the world model plays alone.
+        alone: the prior's favourite is played, without a search.
         loop_trial: decides in which episodes `loop_penalty` counts; None: in all.
     """
 
@@ -116,15 +116,15 @@ class Actor(SearchActor):
         """Search from all positions at once, with Go-Explore's ``counts`` for each, if any."""
         if not positions:
             return []
-        answers = self.ask_prior(positions, rngs)
-        positions = list(map(self._add_answer, positions, answers))
+        prior_outputs = self.ask_prior(positions, rngs)
+        positions = list(map(self._add_prior_output, positions, prior_outputs))
         counts = counts or [GraphCounts()] * len(positions)
-        return self._search_roots(positions, answers, rngs, counts)
+        return self._search_roots(positions, prior_outputs, rngs, counts)
 
     def _search_roots(
         self,
         positions: Sequence[Position],
-        answers: Sequence[ActionScores],
+        prior_outputs: Sequence[ActionScores],
         rngs: Sequence[np.random.Generator],
         counts: Sequence[GraphCounts],
     ) -> list[Choice]:
@@ -132,7 +132,9 @@ class Actor(SearchActor):
         predicted, policies = self.imagination.roots(
             [position.slot for position in positions], [position.commands for position in positions]
         )
-        inputs = list(map(self._root_input, positions, answers, policies, predicted.values, counts))
+        inputs = list(
+            map(self._root_input, positions, prior_outputs, policies, predicted.values, counts)
+        )
         inputs = list(map(self._apply_loop_trial, positions, inputs))
         roots = list(map(self._root_policy.start, inputs, rngs))
         self.imagination.add_bonuses([root.bonus for root in roots])
@@ -145,7 +147,7 @@ class Actor(SearchActor):
         choices = []
         for tree, (position, rng) in enumerate(zip(positions, rngs, strict=True)):
             search, value = _read_tree(result, tree), float(result.values[tree])
-            choice = self._select(position, answers[tree], inputs[tree], search, value, rng)
+            choice = self._select(position, prior_outputs[tree], inputs[tree], search, value, rng)
             if not self._explore:
                 line = self._mcts.best_line(tree, position.commands.index(choice.command))
                 notes = {
@@ -159,27 +161,27 @@ class Actor(SearchActor):
     def _apply_loop_trial(self, position: Position, root: RootInput) -> RootInput:
         return root if self._penalizes[position.slot] else _allow_repeats(root)
 
-    def _add_answer(self, position: Position, answer: ActionScores) -> Position:
-        """Return the position to search from. A subclass may add to it from the prior's answer."""
+    def _add_prior_output(self, position: Position, prior_output: ActionScores) -> Position:
+        """Return the position to search from. A subclass may add the prior's output to it."""
         return position
 
     def _root_input(
         self,
         position: Position,
-        answer: ActionScores,
+        prior_output: ActionScores,
         policy: Floats,
         value: float,
         counts: GraphCounts,
     ) -> RootInput:
         prior_input, past = position.prior_input, self._past[position.slot]
-        in_vain = Counter(
+        repeat_counts = Counter(
             command for seen, command, gain in past if seen == prior_input.observation and gain <= 0
         )
-        repeats = np.array([float(in_vain[command]) for command in prior_input.commands])
+        repeats = np.array([float(repeat_counts[command]) for command in prior_input.commands])
         return RootInput(
             policy=policy,
             value=value,
-            scores=answer.scores,
+            scores=prior_output.scores,
             idle=prior_input.idle,
             explore=self._explore,
             novelty=counts.novelty,
@@ -196,7 +198,7 @@ class Actor(SearchActor):
     def _select(
         self,
         position: Position,
-        answer: ActionScores,
+        prior_output: ActionScores,
         root: RootInput,
         search: SearchOutput,
         value: float,
@@ -208,18 +210,18 @@ class Actor(SearchActor):
         notes: dict[str, Any] = {"values": _q_values(position, visits, q)}
         if not self._explore:
             tried = [selection.played, *np.flatnonzero(visits).tolist()]
-            notes |= describe_parts(position.prior_input, answer, selection.stages, tried)
-            if selection.reason and answer.scores is not None:
-                favourite = position.prior_input.commands[int(np.argmax(answer.scores))]
+            notes |= describe_parts(position.prior_input, prior_output, selection.stages, tried)
+            if selection.reason and prior_output.scores is not None:
+                favourite = position.prior_input.commands[int(np.argmax(prior_output.scores))]
                 notes |= {"overruled": favourite, "overruled_by": selection.reason}
             if self._settings.warm_start and "llm_prior" in notes:
                 notes[WARM_START_NOTE] = notes.pop("llm_prior")
         statistics = root_statistics(prior, visits) | prior_metrics(
-            answer, visits if visits.any() else prior
+            prior_output, visits if visits.any() else prior
         )
         if self._explore and self._loop_trial:
             statistics[LOOP_PENALTY] = float(self._penalizes[position.slot])
-        record = _record_search(answer, root, search)
+        record = _record_search(prior_output, root, search)
         lists = self._lists[position.slot]  # empty where a wrapping actor reads the positions
         if lists and not lists[-1]:
             record = record._replace(is_sampled=np.ones(len(visits), np.bool_))
@@ -229,7 +231,7 @@ class Actor(SearchActor):
             value=value,
             search=record,
             statistics=statistics,
-            thoughts=self._thoughts(answer),
+            thoughts=self._thoughts(prior_output),
             notes=notes,
             position=replace(position, text=None),  # hidden states are large
             root=self._record_root(position.slot, root, search, selection),
@@ -254,12 +256,14 @@ def _allow_repeats(root: RootInput) -> RootInput:
     return replace(root, repeats=np.where(root.scores < np.max(root.scores), root.repeats, 0.0))
 
 
-def _record_search(answer: ActionScores, root: RootInput, search: SearchOutput) -> SearchRecord:
-    scores = np.array(() if answer.scores is None else answer.scores, np.float64)
+def _record_search(
+    prior_output: ActionScores, root: RootInput, search: SearchOutput
+) -> SearchRecord:
+    scores = np.array(() if prior_output.scores is None else prior_output.scores, np.float64)
     record = SearchRecord(scores, root.policy, search.prior, search.visits, search.q)
     if isinstance(root.advantages, np.ndarray):
         record = record._replace(head_advantages=root.advantages)
-    if (samples := answer.samples) and samples.replies:
+    if (samples := prior_output.samples) and samples.replies:
         record = record._replace(
             reply_ids=np.concatenate(samples.replies),
             reply_lengths=np.array(list(map(len, samples.replies))),
@@ -272,4 +276,4 @@ def _record_search(answer: ActionScores, root: RootInput, search: SearchOutput) 
 def _q_values(position: Position, visits: Floats, q: Floats) -> dict[str, float]:
     """Return the Q-value of each command that the search visited."""
     commands = position.prior_input.commands
-    return {commands[place]: round(float(q[place]), 4) for place in np.flatnonzero(visits).tolist()}
+    return {commands[index]: round(float(q[index]), 4) for index in np.flatnonzero(visits).tolist()}

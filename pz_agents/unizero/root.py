@@ -21,12 +21,13 @@ from pz_envs.errors import ConfigError
 UNIFORM_MIX = 0.1
 """Share of the uniform distribution in the prior that weighs novelty."""
 IDLE_FACTOR = 0.01
-"""On the novelty of a proposal that has changed nothing in this state."""
+"""The factor on the novelty of a proposal that has changed nothing in this state."""
 BONUS_POWER = 1 / 3
 """Flattens the bonus, so that the second most novel command is searched too."""
 VALUE_SHARE = 0.2
 """A bonus grows with this share of the root's value, as the errors of its Q-values do."""
 NATS_PER_LOOP = 3.0
+"""The penalty on a command's logit for each loop that it has begun."""
 
 TIE_NATS = 1e-4
 """The scale of the noise that breaks ties."""
@@ -123,6 +124,13 @@ class Selection(NamedTuple):
 class RootPolicy:
     """MuZero's root with PriorZero's mix: noise on the prior, and a command by the visits.
 
+        p = (1 - w) p_world + w softmax(scores / t)     PriorZero, arXiv 2605.12289
+        prior = (1 - e) p + e Dirichlet(alpha)          MuZero, arXiv 1911.08265; in training
+        played ~ visits^(1 / T)                         likewise; else the most visited
+
+    The section `root` has w, t, e and alpha, and T is `temperature`. The loop penalty and the bonus
+    for novelty are pz's own, and off in the papers' methods.
+
     To change it, write a subclass, and name that as `root_policy=path/file.py:Name`.
     """
 
@@ -207,7 +215,8 @@ class ImprovedRoot(RootPolicy):
         pi'(a) ~ p(a)^(w b_prior) exp((b_head A_head(a) + b_tree A_tree(a)) / (T s) - c n(a))
 
     p is the prior, b and s are the ``Trust``, T is `improve.temperature`, c the `loop_penalty`
-    and n the repeats. The world model's policy acts only below the root.
+    and n the repeats. The world model's policy acts only below the root. The form is that of
+    Gumbel MuZero's improved policy (Danihelka et al., 2022); b and c are pz's own.
     """
 
     def start(self, root: RootInput, rng: np.random.Generator) -> Root:

@@ -1,10 +1,13 @@
-"""How the world model learns: its losses, and the update from a batch of windows.
+"""The world model's loss, and its update from a batch of windows.
 
-total = 10 latent + reward + 0.5 value + policy - entropy weight x entropy (UniZero, table of its
-appendix). Each is averaged over the steps of a window that exist, then over windows with their
-weights: importance weights of prioritised replay times whatever the caller gives. Latents and
-bootstrap values come from one pass of the target network over the whole window, so that every
-bootstrap has the context it would have had in play.
+    total = 10 latent + reward + 0.5 value + policy - entropy weight x entropy
+
+These are UniZero's terms and weights (Pu et al. 2024, arXiv 2406.10667).
+
+Each term is averaged over the steps of a window that exist, then over windows with their weights:
+importance weights of prioritised replay times whatever the caller gives. Latents and bootstrap
+values come from one pass of the target network over the whole window, so that every bootstrap has
+the context it would have had in play.
 
 Three optional terms train what the search reads below its root, as MuZero's unrolled loss does:
 ``absorbing``, ``imagined_weight`` and ``policy_over`` of ``LearnerSettings``.
@@ -59,7 +62,7 @@ ALARMS: Mapping[str, float] = {
 
 
 class LearnerSettings(Settings):
-    """How the world model is updated, and what its loss is."""
+    """The world model's optimizer, and the weights of its loss."""
 
     learning_rate: float = Field(default=1e-4, gt=0, allow_inf_nan=False)
     """Learning rate of AdamW, betas .9 and .95."""
@@ -155,7 +158,7 @@ class WorldModelLearner(Updater):
         return self.model
 
     def learn(self, replay: Replay, random: np.random.Generator) -> dict[str, float]:
-        """Do one update on a batch from ``replay``, set its priorities, return what to log."""
+        """Do one update on a batch from ``replay``, set its priorities, return the metrics."""
         drawn = replay.draw(self.settings.batch_windows, self.settings.td_steps, random)
         metrics, priorities = self.update(drawn.batch)
         if math.isfinite(metrics["total"]):
@@ -166,7 +169,7 @@ class WorldModelLearner(Updater):
         """Do one update; a loss or gradient that is not finite changes no parameter.
 
         Returns:
-            What to log (``skipped`` 1 where nothing was changed, ``alarms`` how many numbers are
+            The metrics (``skipped`` 1 where nothing was changed, ``alarms`` how many numbers are
             beyond ``ALARMS``), and the windows' priorities.
         """
         if not self.model.training:
@@ -200,7 +203,7 @@ class WorldModelLearner(Updater):
         return loss(self.model, self.target, batch, self.settings)
 
     def too_large(self, step: Step) -> str:
-        """Return which setting takes less memory."""
+        """Return the advice for a batch that does not fit into memory."""
         return f"{self.settings.batch_windows} windows; lower `learner.batch_windows`"
 
     def save(self, path: Path) -> None:
@@ -217,7 +220,7 @@ class WorldModelLearner(Updater):
         write_atomic(path, buffer.getvalue())
 
     def load(self, path: Path) -> None:
-        """Read ``save`` back.
+        """Read the model, its target and its optimizer from the file that ``save`` wrote.
 
         Raises:
             DataError: the file is broken, or of a model of another size.
@@ -340,7 +343,7 @@ def value_targets(
 def latent_distance(
     predicted: torch.Tensor, wanted: torch.Tensor, norm: LatentNorm
 ) -> torch.Tensor:
-    """Return how far predicted latents are from wanted ones: [..., E] to [...].
+    """Return UniZero's latent loss of predicted latents [..., E] against wanted ones: [...].
 
     ``layernorm``: the mean of squared differences. ``simnorm``: KL(wanted || predicted) summed over
     the eight of a group, averaged over groups.
@@ -399,6 +402,8 @@ def n_step_values(
     discount: float,
 ) -> torch.Tensor:
     """Return z_t = sum_{i<m} g^i r_{t+i} + g^m v(o_{t+m}), m = min(n, steps left), for t < T - n.
+
+    This is MuZero's n-step value target (arXiv 1911.08265).
 
     An episode that was only cut off is bootstrapped from its last observation; one that ended of
     itself is worth nothing after it.

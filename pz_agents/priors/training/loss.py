@@ -1,9 +1,14 @@
 """Trains PriorZero's language model on the visits of the searches and on the rewards.
 
-loss = sft_weight SFT + rft_weight RFT + kl KL, each a mean over the whole optimizer batch. SFT is
-the cross-entropy between the visit shares and the prior over all of a state's commands. RFT is the
-policy gradient on the played command and the thoughts before it. KL is the k3 estimate to the
-starting model on the same tokens. ``rows.py`` makes the rows, and ``PolicyUpdater`` does the rest.
+    loss = sft_weight SFT + rft_weight RFT + kl KL
+
+- RFT is the policy gradient on the played command and the thoughts before it. With `rft=clipped`
+  and `critic=world_model` it is the loss of PriorZero (arXiv 2605.12289, 2026).
+- KL is the k3 estimate to the starting model on the same tokens, as in that paper.
+- SFT is the cross-entropy between the visit shares and the prior over all of a state's commands.
+  The paper has none; PriorZero's first version in LightZero (2025) imitated the visits.
+
+Each is a mean over the optimizer batch. ``rows.py`` makes the rows that ``PolicyUpdater`` reads.
 With `critic=heads`, SFT and RFT are on whole replies; see ``learner/command_imitation.py``.
 """
 
@@ -83,14 +88,14 @@ def rft_loss(tokens: Tokens, settings: LanguageLearnerSettings) -> Loss:
 
 
 class LanguageLearner(ImitatingUpdater):
-    """Trains a local model in place; what plays with the model plays with the new weights.
+    """Trains a local language model in place, so that its prior scores with the new weights.
 
     Args:
-        model: of transformers; its weights as they are now are what the KL is to.
+        model: one of transformers. Its present weights are the reference of the KL.
         settings: weights of the losses, and of the optimizer.
         seed: decides the adapter's start and the order of decisions.
-        reduction: of the prior that plays (``LanguageSettings.reduction``).
-        temperature: likewise (``PriorSettings.temperature``).
+        reduction: of a command's log-probs to its score (``LanguageSettings.reduction``).
+        temperature: of the prior's softmax (``PriorSettings.temperature``).
         training: the run's settings for its updater; None: one process learns.
         shards: of this process, where it is a learner rank.
 
@@ -186,7 +191,7 @@ class LanguageLearner(ImitatingUpdater):
         )
 
     def save(self, folder: Path) -> None:
-        """Write all that ``load`` needs; ``folder / "model"`` is what ``load_model`` takes.
+        """Write the model and its optimizer. ``load_model`` takes ``folder / "model"``.
 
         Of a model with an adapter it is the adapter alone.
         """
@@ -197,7 +202,7 @@ class LanguageLearner(ImitatingUpdater):
         write_tensors(Path(folder) / _STATE, saved)
 
     def load(self, folder: Path) -> None:
-        """Go on from ``save``, bit for bit; what the KL is to stays as it was."""
+        """Resume from ``save``, bit for bit. The reference of the KL stays as it was."""
         folder = Path(folder)
         saved = upgrade_language_state(read_tensors(folder / _STATE))
         if saved.get("token_limit") != self.options.max_tokens_per_microbatch:

@@ -53,7 +53,7 @@ class ImprovingActor(Actor):
     def _search_roots(
         self,
         positions: Sequence[Position],
-        answers: Sequence[ActionScores],
+        prior_outputs: Sequence[ActionScores],
         rngs: Sequence[np.random.Generator],
         counts: Sequence[GraphCounts],
     ) -> list[Choice]:
@@ -62,26 +62,26 @@ class ImprovingActor(Actor):
                 [position.text for position in positions if position.text],
                 [command for position in positions for command in position.prior_input.commands],
             )
-        turns = list(zip(positions, answers, rngs, counts, strict=True))
+        turns = list(zip(positions, prior_outputs, rngs, counts, strict=True))
         with_tree = [turn for turn in turns if self._is_searched[turn[0].slot]]
         searched = iter(super()._search_roots(*zip(*with_tree, strict=True)) if with_tree else ())
         return [
             next(searched)
             if self._is_searched[position.slot]
-            else self._skip_search(position, answer, rng)
-            for position, answer, rng, _ in turns
+            else self._skip_search(position, prior_output, rng)
+            for position, prior_output, rng, _ in turns
         ]
 
     def _skip_search(
-        self, position: Position, answer: ActionScores, rng: np.random.Generator
+        self, position: Position, prior_output: ActionScores, rng: np.random.Generator
     ) -> Choice:
         """Choose by the prior and the advantage head. The world model is not asked."""
         zeros = np.zeros(len(position.commands))
-        root = self._root_input(position, answer, softmax(zeros), 0.0, GraphCounts())
+        root = self._root_input(position, prior_output, softmax(zeros), 0.0, GraphCounts())
         root = self._apply_loop_trial(position, root)
         prior = self._root_policy.start(root, rng).prior
         search = SearchOutput(prior, visits=zeros, q=zeros, policy=prior, best=int(prior.argmax()))
-        choice = self._select(position, answer, root, search, 0.0, rng)
+        choice = self._select(position, prior_output, root, search, 0.0, rng)
         choice = replace(choice, search=choice.search._replace(policy=np.zeros(0)))
         if self._explore:
             return choice
@@ -99,17 +99,17 @@ class ImprovingActor(Actor):
                 draw_prior_seed(rng)
         return super().ask_prior(positions, rngs)
 
-    def _add_answer(self, position: Position, answer: ActionScores) -> Position:
+    def _add_prior_output(self, position: Position, prior_output: ActionScores) -> Position:
         """Return a position with the prior's sampled commands and hidden states."""
         assert position.text is not None
         played, limit = self._played(position), self._settings.max_turns
         progress = len(played) / limit, (len(played) - len(set(played))) / limit
-        text = position.text._replace(hidden=answer.hidden, progress=progress)
-        if answer.hidden is not None:  # it depends on the episode so far, and on the weights
-            digest = hashlib.shake_128(np.append(answer.hidden.prompt, progress).tobytes())
+        text = position.text._replace(hidden=prior_output.hidden, progress=progress)
+        if prior_output.hidden is not None:  # it depends on the episode so far, and on the weights
+            digest = hashlib.shake_128(np.append(prior_output.hidden.prompt, progress).tobytes())
             text = text._replace(with_hashes=f"{text.with_hashes}\nHidden {digest.hexdigest(8)}")
         position = replace(position, state=self._texts.intern_state(text), text=text)
-        return self._add_samples(position, answer)
+        return self._add_samples(position, prior_output)
 
     def _played(self, position: Position) -> list[str]:
         return [command for _, command, _ in self._past[position.slot]]
@@ -117,12 +117,12 @@ class ImprovingActor(Actor):
     def _root_input(
         self,
         position: Position,
-        answer: ActionScores,
+        prior_output: ActionScores,
         policy: Floats,
         value: float,
         counts: GraphCounts,
     ) -> RootInput:
-        root = super()._root_input(position, answer, policy, value, counts)
+        root = super()._root_input(position, prior_output, policy, value, counts)
         trust = self._heads.trust
         if self._explore:
             trust = trust._replace(prior=float(self._is_guided[position.slot]))
