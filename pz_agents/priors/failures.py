@@ -18,8 +18,10 @@ _logger = logging.getLogger(__name__)
 class PriorFailures:
     """Counts the collections in a row in which the prior failed in nearly all turns."""
 
-    def __init__(self, guide: LanguageSettings, limit: int | None = MAX_FAILED_COLLECTIONS) -> None:
-        self._guide, self._limit, self._streak, self._has_warned = guide, limit, 0, False
+    def __init__(
+        self, settings: LanguageSettings, limit: int | None = MAX_FAILED_COLLECTIONS
+    ) -> None:
+        self._settings, self._limit, self._streak, self._has_warned = settings, limit, 0, False
 
     def observe(self, episodes: Sequence[Played]) -> None:
         """Warn once where half of a collection's priors failed.
@@ -33,11 +35,11 @@ class PriorFailures:
             self._streak = self._streak + 1 if failed >= _FAILED_SHARE * asked else 0
         if failed <= _WARNING_SHARE * asked:
             return
-        text = f"the prior of {self._guide.model} failed in {failed} of {asked} turns"
+        text = f"the prior of {self._settings.model} failed in {failed} of {asked} turns"
         advice = "The first warning about the prior names the cause"
-        if self._guide.ranks:
+        if self._settings.ranks:
             advice = "If it writes no ranked list, raise language.max_new_tokens, or take a larger "
-            advice += "model" if is_served(self._guide.model) else "model or language.kind=score"
+            advice += "model" if is_served(self._settings.model) else "model or language.kind=score"
         elif any("llm_sampled" in episode.statistics for episode in episodes):
             cut = mean([episode.statistics.get("llm_cut", 0.0) for episode in episodes])
             advice = (

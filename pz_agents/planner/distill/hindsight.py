@@ -16,7 +16,7 @@ from pz_agents.acting.root_prior import GameKind
 from pz_agents.planner.distill.recovery import TutorActor
 from pz_agents.planner.distill.settings import list_states
 from pz_agents.planner.distill.shortening import PlayTasks, is_as_good, read_best, replay_task
-from pz_agents.planner.distill.trial import Trial, find_leads, is_behind
+from pz_agents.planner.distill.trial import Trial
 from pz_agents.planner.guided.settings import GuidedPlannerSettings
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.warm_start.actor import WarmActor, WarmPrior
@@ -81,7 +81,7 @@ def fit_tutor(
         actor = TutorActor(tutor, settings)
     greedy = WarmActor(tutor, Texts(), settings, settings.slots)
     trial = Trial(play(teacher, trial_seeds), play(greedy, trial_seeds))
-    return None if is_behind(find_leads(trial.compare())) else tutor
+    return None if trial.is_model_behind else tutor
 
 
 def _read_examples(

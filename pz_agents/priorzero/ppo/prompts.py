@@ -60,7 +60,7 @@ class PromptSettings(Protocol):
     """The settings of ``priorzero-ppo`` that prompts read."""
 
     @property
-    def guide(self) -> LanguageSettings:
+    def prior_settings(self) -> LanguageSettings:
         """The language model and how it is asked."""
 
     @property
