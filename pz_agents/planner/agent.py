@@ -138,7 +138,7 @@ class PlannerAgent(ActorAgent):
             self._prior = WarmPrior(warm_policy)
             self._is_alone |= warm_policy.plays_alone and not must_search
         else:
-            from pz_agents.planner.guided.opening import load_model_prior  # imports transformers
+            from pz_agents.planner.guided.opening import load_model_prior
 
             self._prior = load_model_prior(
                 stored, place, alone=mode.asks_model, is_asked=mode.alone or weight > 0
@@ -156,7 +156,7 @@ def load_planner(*, folder: str, mode: str = "both", **kwargs: Any) -> PlannerAg
     """Return a run's ``PlannerAgent``; with ``mode=zeroshot``, that agent with its taught model."""
     policy = policy_folder(Path(folder))
     if mode == "zeroshot" and getattr(read_settings(policy), "has_both_priors", False):
-        from pz_agents.planner.distill.student import load_zeroshot  # imports transformers
+        from pz_agents.planner.distill.student import load_zeroshot
 
         kwargs.pop("slots", None)
         return load_zeroshot(policy, **kwargs)

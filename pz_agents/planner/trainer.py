@@ -43,7 +43,7 @@ from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import generator
 
-if TYPE_CHECKING:  # only a run with a language model imports transformers
+if TYPE_CHECKING:  # only a run with a language model imports engines and learner ranks
     from pz_agents.priors.guide import Guide
 
 

@@ -19,7 +19,7 @@ from pz_agents.unizero.warm_start import WarmActor, load_warm_policy
 from pz_agents.worldmodel.network import device_names
 from pz_envs.errors import ConfigError
 
-if TYPE_CHECKING:  # UniZero needs no transformers
+if TYPE_CHECKING:  # UniZero imports no engines and no learner ranks
     from pz_agents.priors.guide import Guide
 
 _MODES: dict[str, Mode] = {"both": "both", "wm": "wm", "llm": "llm", "prior": "llm"}

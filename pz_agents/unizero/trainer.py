@@ -40,7 +40,7 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 
-if TYPE_CHECKING:  # UniZero needs no transformers
+if TYPE_CHECKING:  # UniZero imports no engines and no learner ranks
     from pz_agents.priors.guide import Guide
 
 

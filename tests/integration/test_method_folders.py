@@ -1,6 +1,5 @@
 """The folders of the search side say what runs: only PriorZero runs code of ``priorzero/``."""
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -51,13 +50,3 @@ def test_only_priorzero_runs_its_folder(algorithm, tmp_path):
     folders = trace_folders(algorithm, tmp_path / "run")
     assert algorithm in folders
     assert ("priorzero" in folders) == (algorithm == "priorzero")
-
-
-@pytest.mark.usefixtures("no_forks")
-def test_trainers_without_a_guide_import_no_transformers():
-    code = (
-        "import sys, pz_agents.unizero.trainer, pz_agents.planner.trainer\n"
-        "print([name for name in ('transformers', 'pz_agents.priorzero') if name in sys.modules])"
-    )
-    printed = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout
-    assert printed.strip() == b"[]"

@@ -140,7 +140,8 @@ def test_moved_modules_exist_only_under_their_new_names():
 )
 def test_pickle_finds_a_moved_class(old):
     module, name = f"pz_agents.{old}".split(":")
-    assert callable(_Unpickler(io.BytesIO(f"c{module}\n{name}\n.".encode()), {}).load())
+    data = pickle.PROTO + b"\x04" + f"c{module}\n{name}\n.".encode()
+    assert callable(_Unpickler(io.BytesIO(data), {}).load())
 
 
 def test_settings_of_format_14_get_the_moved_modules():

@@ -54,7 +54,7 @@ _logger = logging.getLogger(__name__)
 class Lesson:
     """A state of a walkthrough, and the place of the walkthrough's command among its commands."""
 
-    moment: PriorInput
+    prior_input: PriorInput
     played: int
 
 
@@ -109,8 +109,8 @@ def lessons_of(
             commands = tuple(info["admissible_commands"] or ())
             played = _place(command, commands)
             if played is not None:
-                moment = PriorInput(observation, info["instruction"], commands, tuple(history))
-                lessons.append(Lesson(moment, played))
+                prior_input = PriorInput(observation, info["instruction"], commands, tuple(history))
+                lessons.append(Lesson(prior_input, played))
             before = observation
             observation, reward, terminated, truncated, info = env.step(command)
             history.append((before, _spelled(command), float(reward)))
@@ -172,10 +172,10 @@ def ranks(prior: LanguagePrior, lessons: Sequence[Lesson]) -> dict[str, float]:
     found: list[tuple[float, float, float, float, float]] = []
     for lesson in lessons:
         count = len(lesson.prior_input.commands)
-        (opinion,) = prior.score_actions([lesson.prior_input])
-        if count < 2 or opinion.scores is None:
+        (prior_output,) = prior.score_actions([lesson.prior_input])
+        if count < 2 or prior_output.scores is None:
             continue
-        scores = opinion.scores
+        scores = prior_output.scores
         own = scores[lesson.played]
         better, equal = int((scores > own).sum()), int((scores == own).sum())
         weights = np.exp(scores - scores.max())

@@ -11,7 +11,6 @@ from pz_agents.training._run_files import write_json
 
 STATE_FILE = "teaching.json"
 
-
 LEADER, GUIDED = "leader", "guided"
 """The players that are compared: the trial's leader, and the search with the model."""
 
