@@ -3,8 +3,9 @@
 # make test    install, run ruff and the quick tests of the core folders
 # make test-fast  the quick tests of all folders
 # make test-part PART=bench   the quick and slow tests of one part; see .ci/run
-# make test-slow  the slow tests of agents and benchmarks; some need a network
-# make test-published   the slow tests of the environments and of the published tables
+# make test-slow  the slow tests that are in no gate
+# make test-gated   the slow tests of each gate whose inputs have changed, or of GATES="ray ranks";
+#                   some need a network; see tests/support/gates.py
 # make test-combinations SEED=N   short trainings of a pairwise array of settings
 # make test-all   lint and every test, with the sweeps, which repeat one with more seeds and inputs
 # make test-gpu   the tests that need a CUDA card
@@ -19,7 +20,8 @@ SHELL := /bin/bash
 BIN := .venv/bin
 # The same verdict on every platform.
 MYPY := $(BIN)/mypy --platform linux
-PYTEST = $(BIN)/pytest -n auto --dist worksteal -m "$(SELECTED)" $(PYTEST_FLAGS)
+PARALLEL := -nauto --dist=worksteal
+PYTEST = $(BIN)/pytest $(PARALLEL) -m "$(SELECTED)" $(PYTEST_FLAGS)
 INSTALLED := .venv/.installed
 # The first table needs less than the tests: no Ray, no compiler runs of minutes.
 FOR_BENCH := $(if $(wildcard $(INSTALLED)),$(INSTALLED),.venv/.installed-bench)
@@ -28,7 +30,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench games test test-all test-part test-remaining test-fast test-slow test-published test-published-if-changed test-combinations test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
+.PHONY: bench games test test-all test-part test-remaining test-fast test-slow test-gated test-combinations test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -58,8 +60,7 @@ games: $(INSTALLED)
 	@$(BIN)/python tools/leaderboards.py games
 
 test test-fast: SELECTED := not slow and not sweep
-test-slow: SELECTED := slow and not published and not sweep
-test-published: SELECTED := slow and published and not sweep
+test-slow: SELECTED := slow and not gated and not sweep
 test-all: SELECTED :=
 test-part: SELECTED := not sweep
 # What `test` and `test-slow` leave.
@@ -81,18 +82,8 @@ test-all test-remaining: $(INSTALLED)
 test-fast test-slow: $(INSTALLED)
 	@$(PYTEST)
 
-# tests/published.hash names the inputs with which these tests last passed, data sets included.
-PUBLISHED_INPUTS := constraints.txt leaderboards pz_envs tests/envs tests/support \
-	tests/bench/test_leaderboards.py $(addprefix pz_bench/,cell matrices matrix report scores stats store)
-HASH_INPUTS := git ls-files $(PUBLISHED_INPUTS) | git hash-object --stdin-paths | git hash-object --stdin
-
-test-published: $(INSTALLED)
-	@$(PYTEST)
-	@[ -z "$$PZ_DATA" ] || $(HASH_INPUTS) > tests/published.hash
-
-test-published-if-changed:
-	@if $(HASH_INPUTS) | cmp -s - tests/published.hash; \
-	then echo "test-published has passed with these inputs"; else $(MAKE) test-published; fi
+test-gated: $(INSTALLED)
+	@$(BIN)/python tests/support/gates.py $(GATES) -- $(PARALLEL) $(PYTEST_FLAGS)
 
 SEED ?= 0
 test-combinations: $(INSTALLED)
@@ -117,7 +108,7 @@ docs: $(INSTALLED)
 
 test-docs: $(INSTALLED)
 	@$(BIN)/pip install -q -c constraints.txt mkdocs-material mkdocs-redirects 'mkdocstrings[python]'
-	@PZ_DOCS=all NO_MKDOCS_2_WARNING=1 $(BIN)/pytest -n auto --dist worksteal tests/docs
+	@PZ_DOCS=all NO_MKDOCS_2_WARNING=1 $(BIN)/pytest $(PARALLEL) tests/docs
 
 figures: $(INSTALLED)
 	@$(BIN)/python benchmarks/figures.py

@@ -192,12 +192,6 @@ def pytest_runtest_makereport(item: pytest.Item):
     return report
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests of ``pz_envs``, which imports neither of the other packages."""
-    if item.path.is_relative_to(_ENV_TESTS):
-        item.add_marker(pytest.mark.published)
-
-
 @pytest.fixture(scope="module", autouse=True)
 def _replies_of_file(tmp_path_factory: pytest.TempPathFactory):
     """Give a file's fixtures no paid reply of an earlier mock server that had the same port."""

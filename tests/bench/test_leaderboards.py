@@ -96,7 +96,6 @@ def csv_values(text):
     return {(line["label"], line["environment"]): line["value"] for line in lines}
 
 
-@pytest.mark.published
 @pytest.mark.parametrize("suite", SUITES)
 def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
     unpack(LEADERBOARDS / f"{suite}.tar.xz", tmp_path)
