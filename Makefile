@@ -6,7 +6,8 @@
 # make test-slow  the slow tests that are in no gate
 # make test-gated   the slow tests of each gate whose inputs have changed, or of GATES="ray ranks";
 #                   some need a network; see tests/support/gates.py
-# make test-combinations SEED=N   short trainings of a pairwise array of settings
+# make test-combinations SEED=N   short trainings of a pairwise array of settings; with COVER=levels,
+#                   only of the rows that add a level
 # make test-all   lint and every test, with the sweeps, which repeat one with more seeds and inputs
 # make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
@@ -59,12 +60,12 @@ games: $(INSTALLED)
 	@mv runs/games.tar.xz leaderboards/
 	@$(BIN)/python tools/leaderboards.py games
 
-test test-fast: SELECTED := not slow and not sweep
+test test-fast test-remaining: SELECTED := not slow and not sweep
 test-slow: SELECTED := slow and not gated and not sweep
 test-all: SELECTED :=
 test-part: SELECTED := not sweep
-# What `test` and `test-slow` leave.
-test-remaining: SELECTED := not core and not slow and not sweep
+# The quick tests that `test` leaves.
+test-remaining: PYTEST += --part non-core
 
 test: ruff
 	@$(PYTEST) --part core
@@ -73,7 +74,7 @@ test-part: $(INSTALLED)
 	@$(PYTEST) --part "$(PART)"
 
 # mypy uses one core, so it runs beside the tests. Either one fails the target.
-test-all: ruff
+test-all: ruff test-combinations
 test-all test-remaining: $(INSTALLED)
 	@$(MYPY) > .venv/mypy.log 2>&1 & mypy=$$!; \
 	$(PYTEST); tests=$$?; \
@@ -86,8 +87,9 @@ test-gated: $(INSTALLED)
 	@$(BIN)/python tests/support/gates.py $(GATES) -- $(PARALLEL) $(PYTEST_FLAGS)
 
 SEED ?= 0
+COVER ?= pairs
 test-combinations: $(INSTALLED)
-	@$(BIN)/python tests/combinations/run.py --seed $(SEED)
+	@$(BIN)/python tests/combinations/run.py --seed $(SEED) --cover $(COVER)
 
 test-gpu: $(INSTALLED)
 	@$(BIN)/python -c 'import sys, torch; sys.exit(0 if torch.cuda.is_available() else "torch sees no GPU")'

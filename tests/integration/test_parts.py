@@ -11,7 +11,7 @@ def test_parts_name_real_folders():
 
 def test_each_file_is_in_one_part():
     for file in TESTS.rglob("test_*.py"):
-        assert len(set(list_parts(file)) - {"core"}) == 1, file
+        assert len(set(list_parts(file)) - {"core", "non-core"}) == 1, file
 
 
 def test_workflow_runs_every_part():

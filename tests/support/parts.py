@@ -1,14 +1,11 @@
 """A pytest plugin whose ``--part NAME`` collects only some folders.
 
 Every test file is in one of ``PARTS``, or else in ``rest``. The part ``core`` cuts across them: it
-has the folders of ``make test``. Its tests also get the mark ``core``, so that CI can leave out
-what ``make test`` has run.
+has the folders of ``make test``, and ``non-core`` all others.
 """
 
 import functools
 from pathlib import Path
-
-import pytest
 
 TESTS = Path(__file__).parents[1]
 
@@ -37,11 +34,12 @@ def list_parts(file):
     """Return the names of the parts that have a test file."""
     path = file.as_posix().removeprefix(f"{TESTS.as_posix()}/")
     names = [name for name, folders in PARTS.items() if path.startswith(folders)] or ["rest"]
-    return [*names, "core"] if path.startswith(CORE) else names
+    return [*names, "core" if path.startswith(CORE) else "non-core"]
 
 
 def pytest_addoption(parser):
-    parser.addoption("--part", choices=[*PARTS, "rest", "core"], help="collect only its folders")
+    names = [*PARTS, "rest", "core", "non-core"]
+    parser.addoption("--part", choices=names, help="collect only its folders")
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -49,8 +47,3 @@ def pytest_ignore_collect(collection_path, config):
     if part and collection_path.is_file() and part not in list_parts(collection_path):
         return True
     return None  # False would overrule the `collect_ignore` of a folder
-
-
-def pytest_itemcollected(item):
-    if "core" in list_parts(item.path):
-        item.add_marker(pytest.mark.core)
