@@ -33,6 +33,8 @@ os.environ.setdefault("RAY_worker_niceness", "0")
 _STARTUP = str(_REPOSITORY / "tests" / "support" / "startup")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP, os.environ.get("PYTHONPATH"))))
 os.environ["PZ_OFFLINE"] = os.environ["HF_HUB_OFFLINE"] = "1"
+# No test cuts the power, so none waits for the disk. This still refuses a closed descriptor.
+os.fsync = os.fstat
 
 # A shell starts background jobs with Ctrl-C ignored, and children inherit that; tests that
 # interrupt a child need it to be as a terminal would have it.
@@ -86,12 +88,12 @@ def _ignore_earlier_mappings():
 
 @pytest.fixture(scope="module")
 def no_plots():
-    """Runs in this process draw no plots, which take longer than the rest of a small run."""
+    """Runs and tables in this process get no plots, which take longer than a small run."""
     from pz_agents.training.run import draws_plots
 
-    token = draws_plots.set(False)
-    yield
-    draws_plots.reset(token)
+    with draws_plots.set(False), pytest.MonkeyPatch.context() as patch:
+        patch.setattr("pz_bench.report.plots.files", lambda *_: {})
+        yield
 
 
 @pytest.fixture

@@ -50,7 +50,7 @@ def run_program(folder, *arguments, **variables):
 
 def test_a_fork_is_its_callers_child_and_has_what_it_was_given(tmp_path):
     outer, pid, inner = run_program(tmp_path, "outer")
-    same = {"preloaded": True, "has_pz": False, "folder": str(tmp_path), "variable": "yes"}
+    same = {"preloaded": True, "has_pz": True, "folder": str(tmp_path), "variable": "yes"}
     assert outer == {**same, "parent": os.getpid(), "arguments": ["outer"], "input": "typed"}
     assert inner == {**same, "parent": pid, "arguments": ["inner"], "input": ""}
 
@@ -69,3 +69,12 @@ def test_a_signal_to_its_group_ends_a_fork(number):
         os.killpg(process.pid, number)
         process.communicate(timeout=120)
     assert process.returncode == -number
+
+
+def test_a_fork_ends_after_its_threads_and_handlers_and_closes_its_files(tmp_path):
+    (tmp_path / "notes.py").write_text("file = open('notes', 'w')\nfile.write('kept')")
+    code = "import atexit, notes, threading; atexit.register(print, 'handler');"
+    code += "threading.Timer(0.05, print, ['thread']).start()"
+    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True)
+    assert (done.returncode, done.stdout.split()) == (0, [b"thread", b"handler"])
+    assert (tmp_path / "notes").read_text() == "kept"

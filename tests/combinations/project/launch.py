@@ -1,6 +1,5 @@
 """Runs a command of pz. With STOP_AFTER=N, SIGTERM arrives when step N has been learned."""
 
-import atexit
 import importlib
 import os
 import signal
@@ -20,12 +19,4 @@ def learn_and_stop(steps, step):
 
 Steps._learn = learn_and_stop
 sys.argv = sys.argv[1:]
-try:
-    code = importlib.import_module(sys.argv[0].replace("-", "_") + ".cli").main()
-except SystemExit as end:
-    code = end.code
-# Taking the imported modules apart would double the time of a short command.
-atexit._run_exitfuncs()
-sys.stdout.flush()
-sys.stderr.flush()
-os._exit(code or 0)
+sys.exit(importlib.import_module(sys.argv[0].replace("-", "_") + ".cli").main())

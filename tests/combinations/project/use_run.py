@@ -1,7 +1,6 @@
 """Plays the run in `run` from Python, and writes what was played to a JSON file."""
 
 import json
-import os
 import sys
 from pathlib import Path
 
@@ -63,4 +62,3 @@ played = {
     ],
 }
 Path("played.json").write_text(json.dumps(played))
-os._exit(0)  # as in launch.py

@@ -1,14 +1,15 @@
 """Starts the Python processes of tests as forks of one that has imported torch and transformers.
 
-These imports take six seconds, and tests start hundreds of such processes. The server imports only
-other people's libraries, so each fork imports pz anew. A fork has the command line, variables,
-folder and descriptors that it was asked to have. It can be waited for and killed like any child,
-because the caller adopts it. Only ``/proc/PID/cmdline`` shows the server's command.
+These imports take six seconds, and tests start hundreds of such processes. The server also imports
+the parts of pz that most of them need. A fork has the command line, variables, folder and
+descriptors that it was asked to have. It can be waited for and killed like any child, because the
+caller adopts it. Only ``/proc/PID/cmdline`` shows the server's command.
 
 While ``VARIABLE`` is set, ``subprocess.Popen`` and the workers of Ray use the server. Every command
 that it cannot imitate starts as usual. This needs Linux and a machine without a GPU.
 """
 
+import atexit
 import contextlib
 import ctypes
 import fcntl
@@ -45,8 +46,16 @@ _LIBRARIES = (
     "transformers.models.qwen2.modeling_qwen2",
     "peft",
     "openai",
+    "numba",
+    "pz_agents.llm_rl.modes",
+    "pz_agents.models.transformers",
+    "pz_bench.runner.cell_process",
+    "pz_bench.report.plots",
 )
-_READ_AT_IMPORT = ("PYTHON", "HF_", "TRANSFORMERS_", "TRITON_", "OMP_", "HOME", "PZ_TEST_AS_")
+_READ_AT_IMPORT = (
+    *("PYTHON", "HF_", "TRANSFORMERS_", "TRITON_", "NUMBA_", "OMP_", "MPL", "HOME"),
+    "PZ_TEST_AS_",
+)
 """Beginnings of the variables that a fork must have as the server has them."""
 _READ_LATER = ("PYTHONPATH", "PYTHONBREAKPOINT")
 _HEAVY_CHILDREN = (
@@ -328,6 +337,25 @@ def _run(request, installed_path):
         runpy.run_path(first, run_name="__main__")
 
 
+def _exit_quickly(code, preloaded):
+    """End as Python does, but leave the libraries whole: taking them apart takes a second."""
+    threading._shutdown()
+    atexit._run_exitfuncs()
+    streams = (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+    for name, module in reversed(list(sys.modules.items())):
+        if name in preloaded or name.startswith(("pz_envs.", "pz_agents.", "pz_bench.")):
+            continue
+        variables = getattr(module, "__dict__", {})
+        file = variables.get("__file__")
+        if name == "__main__" or (file and not file.startswith((sys.prefix, sys.base_prefix))):
+            variables.clear()  # closes the files that the user's code has left open
+    for stream in streams:
+        if stream is not None and not getattr(stream, "closed", False):
+            stream.flush()
+    ctypes.CDLL(None).fflush(None)
+    os._exit(code & 0xFF)
+
+
 def _main():
     lifeline = os.dup(0)
     _die_with(lifeline)
@@ -336,11 +364,20 @@ def _main():
     for name in _LIBRARIES:
         with contextlib.suppress(ImportError):
             importlib.import_module(name)
+    if numba := sys.modules.get("numba"):
+        numba.njit(lambda: 0)()  # the first kernel fills numba's tables
     if preload := sys.argv[2]:
         runpy.run_path(preload)
     gc.freeze()
     gc.enable()
-    _run(_fork_request(socket.socket(fileno=int(sys.argv[1])), lifeline), installed_path)
+    preloaded, code = sys.modules.keys() - {"__main__"}, 0
+    try:
+        _run(_fork_request(socket.socket(fileno=int(sys.argv[1])), lifeline), installed_path)
+    except SystemExit as end:
+        if not isinstance(end.code, int | None):
+            raise
+        code = end.code or 0
+    _exit_quickly(code, preloaded)
 
 
 if __name__ == "__main__":

@@ -58,6 +58,7 @@ def leave_objects():
 
 
 sys.meta_path.insert(0, ImportUtils)
+os.fsync = os.fstat  # as in conftest.py
 
 if "PZ_TEST_FORK_SERVER" in os.environ and sys.argv[0].endswith("/workers/default_worker.py"):
     import fork_server
