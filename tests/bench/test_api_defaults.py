@@ -13,6 +13,8 @@ from pz_bench.cli import main
 from pz_bench.migrate import upgrade_cell
 from tests.support.strict_server import StrictServer
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 README = Path(__file__).parents[2] / "README.md"
 API = "openai:m@http://127.0.0.1:9/v1"
 

@@ -15,6 +15,8 @@ from pz_bench.report.content.names import model_name
 from pz_bench.store.spending import SPENDING, read_spending
 from tests.support.strict_server import StrictServer
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 USAGE = {"prompt_tokens": 100, "completion_tokens": 5_000}
 USAGE |= {"prompt_tokens_details": {"cached_tokens": 80}}
 USAGE |= {"completion_tokens_details": {"reasoning_tokens": 4_000}}

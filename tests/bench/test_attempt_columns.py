@@ -14,6 +14,8 @@ from pz_bench.cli import main
 from pz_bench.runner.bill_range import measure_bill
 from pz_bench.runner.game_probe import probe_game
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 LOCK, READER = "pz/Lock-v0", "tests.agents.rollout.test_attempt_scores:Reader"
 
 

@@ -21,6 +21,8 @@ from pz_bench.runner.node import need_of
 from pz_envs.errors import ConfigError
 from tests.support.strict_server import StrictServer
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 COUNTDOWN = "pz/Countdown-v0"
 API = "openai:gpt-oss-20b@http://localhost:1/v1"
 

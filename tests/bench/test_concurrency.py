@@ -16,6 +16,8 @@ from pz_bench import store
 from pz_bench.cli import main
 from tests.support.strict_server import CrowdedServer
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 GAME = "pz/NumberLine-v0"
 NEVER = 60
 FUNCTION = """

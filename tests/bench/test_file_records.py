@@ -138,6 +138,7 @@ def move(tmp_path, monkeypatch):
     monkeypatch.setenv("PZ_CACHE", str(tmp_path / "other cache"))
 
 
+@pytest.mark.sweep_all_but("0")
 @pytest.mark.parametrize("seed", range(3))
 def test_edit_measures_exactly_the_rows_that_read_the_file(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)

@@ -18,6 +18,8 @@ from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import read_options
 from pz_bench.runner.evaluation import evaluation_of
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 LINE, SOKOBAN = "pz/NumberLine-v0", "pz/Sokoban-v0"
 TRAIN = {"choose": True, "temperature": 3.0, "max_turns": 4, "steps": 1}
 
@@ -109,7 +111,7 @@ def test_model_spares_a_scripted_control():
 
 
 @pytest.mark.slow
-def test_readme_matrix_scores_as_eval(capsys, no_plots):
+def test_readme_matrix_scores_as_eval(capsys):
     row = {"algorithms": ["grpo", "priorzero"], "models": ["mini-math"], "episodes": 30}
     row |= {"environments": ["pz/Math-v0"], "env_kwargs": {"level": 1}}
     results = pz_bench.run(

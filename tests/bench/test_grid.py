@@ -13,6 +13,8 @@ from pz_bench.matrix.expansion import label_cells
 from pz_bench.runner.refusals import explain_refusal
 from tests.support.chat_prior import ChatPrior, small_run
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 METHODS = ("unizero", "priorzero", "priorzero-ppo", "grpo", "opmd", "raft", "r3l")
 SCIENCE = "pz/ScienceWorld-FindNonLivingThing-v0"
 API = "openai:m@http://127.0.0.1:9/v1"
@@ -105,7 +107,7 @@ def test_the_plan_has_the_dollars_of_a_served_prior(bench):
 
 
 @pytest.mark.slow
-def test_a_replay_states_and_limits_what_the_prior_costs(bench, no_plots):
+def test_a_replay_states_and_limits_what_the_prior_costs(bench):
     with ChatPrior(lambda body: "1. +\n2. -") as server:
         run = small_run(f"{server.spec}?concurrency=1", steps=1)
         train(settings_of(run), Path("run"))

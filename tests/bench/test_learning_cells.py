@@ -18,6 +18,8 @@ from pz_envs.errors import ConfigError
 from tests.support.learning_agents import AGENTS
 from tests.support.strict_server import StrictServer
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch):
@@ -42,7 +44,7 @@ def test_a_plan_counts_the_dollars_of_a_learning_agents_batches():
     assert estimate(1) > 0
 
 
-def test_a_runs_cell_is_another_after_its_agent_was_edited(no_plots):
+def test_a_runs_cell_is_another_after_its_agent_was_edited():
     Path("mine.py").write_text(AGENTS)
     train(algorithm="learn", agent="./mine.py:Learning", env="pz/Vault-v0", steps=1, out="run")
     spec = CellSpec(algorithm="run", run_method="learn", env="pz/Vault-v0")

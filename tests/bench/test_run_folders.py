@@ -13,7 +13,7 @@ from pz_bench.cli import main
 LINE = "pz/NumberLine-v0"
 SMALL = {"env": LINE, "max_turns": 2, "verdict_episodes": 0, "save_every": 1}
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_plots")]
 
 
 @pytest.fixture(autouse=True)

@@ -19,6 +19,8 @@ from pz_bench.matrix import expand, load_matrix, parse_matrix, select
 from pz_bench.runner import cell_process
 from pz_bench.runner.node import Node, Schedule
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 # Rewards differ within a group and fall from step to step: the first checkpoint is the best.
 REWARD = """
 import itertools

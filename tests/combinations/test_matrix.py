@@ -8,6 +8,8 @@ import pytest
 import pz_bench
 from pz_envs import catalog
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(

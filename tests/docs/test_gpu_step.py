@@ -9,12 +9,21 @@ import pytest
 
 SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "speed" / "gpu_step.py"
 SMALL = "--model test --tokenizer tiny --groups 2 --group-size 2 --tokens 16 --turns 2 --steps 1"
+FORKING = f"""
+import multiprocessing, sys
+sys.path.insert(0, {str(SCRIPT.parent)!r})
+import gpu_step
+gpu_step._SPAWN = multiprocessing.get_context("fork")
+sys.exit(gpu_step.main())
+"""
+"""The script, with processes that need not import torch again."""
 
 pytestmark = pytest.mark.slow
 
 
-def run_benchmark(words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, str(SCRIPT), *SMALL.split(), *words.split()]
+def run_benchmark(words: str, start: str = "fork") -> subprocess.CompletedProcess[str]:
+    program = ["-c", FORKING] if start == "fork" else [str(SCRIPT)]
+    command = [sys.executable, *program, *SMALL.split(), *words.split()]
     variables = os.environ | {"CUDA_VISIBLE_DEVICES": ""}
     return subprocess.run(command, capture_output=True, text=True, env=variables)
 
@@ -38,8 +47,10 @@ def test_gpu_step_gives_trl_the_prompts_and_token_counts_of_pz():
     assert "trl-vllm is skipped: vLLM needs a GPU" in done.stdout
 
 
-def test_gpu_step_reports_a_failed_contender_and_times_the_next():
-    done = run_benchmark("--contenders pz:countdown trl:unequal --set no_such_setting=1")
+@pytest.mark.sweep_all_but("fork")
+@pytest.mark.parametrize("start", ["fork", "spawn"])
+def test_gpu_step_reports_a_failed_contender_and_times_the_next(start):
+    done = run_benchmark("--contenders pz:countdown trl:unequal --set no_such_setting=1", start)
     assert done.returncode == 1
     assert "pz has failed" in done.stdout
     assert "no_such_setting" in done.stdout

@@ -56,6 +56,14 @@ def read_settings(matrix, algorithm, *overrides):
     return training_settings(next(cell for cell in cells if cell.is_trained))
 
 
+@pytest.mark.sweep_all_but(
+    "alfworld-rl-SHORT-tokens",
+    "webshop-rl-REINFORCE-tokens",
+    "webshop-rl-HORIZON-tokens",
+    "alfworld-rl-FRONTIER-state/level",
+    "alfworld-rl-PREFIX-imitation",
+    "webshop-rl-SELF_DISTILL-gate",
+)
 @pytest.mark.parametrize(
     ("algorithm", "metric"),
     [
@@ -78,6 +86,7 @@ def test_example_trains(matrix, algorithm, metric):
     assert not first.get("ignores_penalty")
 
 
+@pytest.mark.sweep_all_but("webshop-rl")
 def test_memory_trains_and_plays_with_the_protocols_prompt(matrix):
     hints = Path("hints.py")  # no episode is won here, so every command becomes a hint
     hints.write_text(hints.read_text().replace(" if item.success}", "}"))

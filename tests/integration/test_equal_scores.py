@@ -15,6 +15,8 @@ from pz_envs import make_env
 from pz_envs.catalog import find
 from pz_envs.seeding import evaluation_seed
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 EPISODES = 3
 PLANNED = """
 PLANS = {plans!r}

@@ -65,6 +65,7 @@ def collect(text):
     return dict(re.findall(r"^([a-z ]+): +(pz-(?:agents|bench) .*)$", text, re.MULTILINE))
 
 
+@pytest.mark.sweep_all_but("my runs/first try", "runs/lr=1e-4,seed=1", "random")
 @pytest.mark.parametrize("folder", FOLDERS)
 @pytest.mark.slow
 def test_next_steps_of_a_stopped_run(paste, folder):
@@ -90,6 +91,7 @@ def test_next_steps_of_a_stopped_run(paste, folder):
     assert checkpoint.policy_step(Path(folder, "policy")) == 2
 
 
+@pytest.mark.sweep_all_but("my runs/first try", "grpo", "tiny")
 @pytest.mark.parametrize("folder", FOLDERS)
 @pytest.mark.slow
 def test_next_steps_of_a_run_on_a_file(paste, folder):

@@ -15,7 +15,7 @@ from pz_agents.training.run import settings_of, train
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_plots")]
 
 CURRICULUM = """
 from dataclasses import replace
