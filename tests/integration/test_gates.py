@@ -24,7 +24,7 @@ TOY_FILES = {
     "tests/conftest.py": "",
     "tests/support/direct.py": "import indirect",
     "tests/support/indirect.py": "",
-    "tests/support/unnamed.py": "",
+    "tests/support/stranger.py": "",
     "tests/test_one.py": """
 import os, direct, pytest
 pytestmark = pytest.mark.slow
@@ -81,7 +81,7 @@ def list_recorded():
         ("tests/test_two.py", ["two"]),
         ("tests/support/indirect.py", ["one"]),
         ("tests/support/gates.py", ["one", "two"]),
-        ("tests/support/unnamed.py", []),
+        ("tests/support/stranger.py", []),
     ],
 )
 def test_hash_follows_the_inputs(toy, monkeypatch, path, changed):
