@@ -19,9 +19,8 @@ else:  # as a real base, its defaults would hide those of a method's settings
 class WithGuide(FleetSettings, RankSettings, _Run):
     """A further base of a method's settings, with all that a ``Guide`` asks of them."""
 
-    if TYPE_CHECKING:  # each method declares these with its own default
+    if TYPE_CHECKING:  # each method has its own
         language: LanguageSettings | None
-        start_from: str
 
         @property
         def reads_hidden_states(self) -> bool:
