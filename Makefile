@@ -6,8 +6,7 @@
 # make test-slow  the slow tests that are in no gate
 # make test-gated   the slow tests of each gate whose inputs have changed, or of GATES="ray ranks";
 #                   some need a network; see tests/support/gates.py
-# make test-combinations SEED=N   short trainings of a pairwise array of settings; with COVER=levels,
-#                   only of the rows that add a level
+# make test-combinations SEED=N   short trainings of a pairwise array of settings
 # make test-all   lint and every test, with the sweeps, which repeat one with more seeds and inputs
 # make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
@@ -87,9 +86,8 @@ test-gated: $(INSTALLED)
 	@$(BIN)/python tests/support/gates.py $(GATES) -- $(PARALLEL) $(PYTEST_FLAGS)
 
 SEED ?= 0
-COVER ?= pairs
 test-combinations: $(INSTALLED)
-	@$(BIN)/python tests/combinations/run.py --seed $(SEED) --cover $(COVER)
+	@$(BIN)/python tests/combinations/run.py --seed $(SEED)
 
 test-gpu: $(INSTALLED)
 	@$(BIN)/python -c 'import sys, torch; sys.exit(0 if torch.cuda.is_available() else "torch sees no GPU")'

@@ -29,16 +29,6 @@ def draw_rows(factors, is_allowed, rng):
             yield _drop_defaults(levels)
 
 
-def cover_levels(rows, factors):
-    """Return the rows that have a level which no earlier row has."""
-    kept, covered = [], set()
-    for row in rows:
-        if levels := {(factor, row.get(factor)) for factor in factors} - covered:
-            covered |= levels
-            kept.append(row)
-    return kept
-
-
 def _shuffle(items, rng):
     return rng.sample(items, len(items))
 

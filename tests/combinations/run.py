@@ -1,6 +1,6 @@
 """Trains the rows of a pairwise covering array, and checks the invariants of each.
 
-    python tests/combinations/run.py --seed 7 [--rows 200] [--cover levels]
+    python tests/combinations/run.py --seed 7 [--rows 200]
     python tests/combinations/run.py algorithm=ppo,ranks=2
 
 A failing row keeps its folder, with the log of its commands. Each command is a fork of a process
@@ -28,7 +28,7 @@ import conftest  # noqa: F401  (sets the tests' cache, and keeps them offline)
 import invariants
 import torch
 from factors import CELL_KEYS, FACTORS, build_matrix, build_values, name_row
-from pairwise import cover_levels, draw_rows, list_pairs
+from pairwise import draw_rows, list_pairs
 from startup import fork_server
 from strict_server import StrictServer
 
@@ -102,12 +102,6 @@ def main():
     parser.add_argument("named", nargs="*", help="rows to train in place of an array")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--rows", type=int, default=26, help="the array ends after so many")
-    parser.add_argument(
-        "--cover",
-        choices=["pairs", "levels"],
-        default="pairs",
-        help="with `levels`, all rows are planned, but only those that add a level are trained",
-    )
     parser.add_argument("--jobs", type=int, default=count_cores())
     arguments = parser.parse_args()
     os.environ["COLUMNS"] = "400"
@@ -129,8 +123,6 @@ def main():
             rows, refused = draw_array(arguments.seed, arguments.rows)
         plans = [*((row, None) for row in rows), *((row, text) for text, row in refused.items())]
         passed = [report(project, row, invariants.check_plan, text) for row, text in plans]
-        if arguments.cover == "levels":
-            rows = cover_levels(rows, FACTORS)
         with ThreadPoolExecutor(arguments.jobs) as pool:
             passed += pool.map(lambda row: report(project, row, invariants.check_row), rows)
     pairs = set().union(*(list_pairs(row, FACTORS) for row in rows))

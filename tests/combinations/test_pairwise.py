@@ -1,7 +1,7 @@
 import itertools
 import random
 
-from tests.combinations.pairwise import cover_levels, draw_rows, list_pairs
+from tests.combinations.pairwise import draw_rows, list_pairs
 
 FACTORS = {"method": ["a", "b"], "game": ["x", "y", "z"], "size": [2], "speed": [1, 3]}
 
@@ -18,8 +18,3 @@ def test_rows_cover_the_allowed_pairs():
     assert all(map(is_allowed, rows))
     assert covered == wanted
     assert len(rows) < len(allowed) / 3
-
-
-def test_cover_levels_drops_a_row_that_adds_only_pairs():
-    rows = [{"a": 1, "b": 1}, {"a": 2, "b": 2}, {"a": 1, "b": 2}, {"a": 1}]
-    assert cover_levels(rows, "ab") == [rows[0], rows[1], rows[3]]
